@@ -8,6 +8,7 @@ mod client_stream;
 mod edit;
 mod exchange;
 mod frame_size;
+mod go_away;
 mod grpc_message;
 mod grpc_retry;
 mod held_pings;
@@ -25,10 +26,10 @@ use bytes::Bytes;
 use client_stream::ClientStream;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use go_away::{GoAway, GoAwayWriter};
 use held_pings::HeldPings;
 use reachability::Admission;
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -51,7 +52,7 @@ struct ClientConnection<'a> {
     pools: ClientPools,
     /// `None` if the connection stays open while its destination has no server.
     destination: Option<&'a dyn Reachability>,
-    must_close: AtomicBool,
+    go_away: GoAway,
 }
 
 impl<'a> ClientConnection<'a> {
@@ -60,13 +61,8 @@ impl<'a> ClientConnection<'a> {
             limits,
             pools: ClientPools::isolated(limits),
             destination,
-            must_close: false.into(),
+            go_away: GoAway::default(),
         }
-    }
-
-    /// Sends GOAWAY before the next frame of any stream.
-    fn close_gracefully(&self) {
-        self.must_close.store(true, Ordering::Relaxed);
     }
 }
 
@@ -115,8 +111,8 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
     dispatch: impl Fn() -> D,
 ) -> Result<(), h2::Error> {
     let stream = ClientStream::new(first_bytes, stream, &client.limits, HeldPings::new(&client.pools));
-    let mut connection =
-        settings::server(&client.limits).handshake::<_, Bytes>(BatchedStream::new(stream)).await?;
+    let stream = GoAwayWriter::new(BatchedStream::new(stream), &client.go_away);
+    let mut connection = settings::server(&client.limits).handshake::<_, Bytes>(stream).await?;
     let mut exchanges = FuturesUnordered::new();
     let (exchanges_waker, connection_waker) = (PartWaker::new(), PartWaker::new());
     let ended = poll_fn(|task| {
@@ -128,11 +124,12 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
                 while let Poll::Ready(Some(())) = exchanges.poll_next_unpin(&mut cx) {}
             }
             let Some(mut cx) = connection_waker.take_wake() else { continue };
-            if client.must_close.load(Ordering::Relaxed) {
-                connection.graceful_shutdown();
-            }
             while let Poll::Ready(accepted) = connection.poll_accept(&mut cx) {
                 let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+                if client.go_away.is_sent() {
+                    respond.send_reset(h2::Reason::REFUSED_STREAM);
+                    continue;
+                }
                 let dispatch = dispatch();
                 if dispatch.closes_connection() {
                     connection.graceful_shutdown();

@@ -1,6 +1,7 @@
 //! Ends a client's connection with the proxy's own error.
 
 use crate::error::ProxyError;
+use crate::frame::{self, GOAWAY, SETTINGS};
 use crate::read::{ClientProtocol, discard_to_end, read_protocol};
 use h2::Reason;
 use std::io;
@@ -40,12 +41,7 @@ pub(crate) async fn reply_and_linger(
 
 /// An empty SETTINGS frame, which must come first, and a GOAWAY frame whose last stream is 0.
 fn settings_and_goaway(debug_data: &str) -> Vec<u8> {
-    const SETTINGS: u8 = 4;
-    const GOAWAY: u8 = 7;
-    let frame = |kind: u8, payload: &[u8]| {
-        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, 0, 0, 0, 0, 0], payload].concat()
-    };
     let goaway =
         [&[0; 4], &u32::from(Reason::ENHANCE_YOUR_CALM).to_be_bytes(), debug_data.as_bytes()].concat();
-    [frame(SETTINGS, &[]), frame(GOAWAY, &goaway)].concat()
+    [frame::encode(SETTINGS, 0, 0, &[]), frame::encode(GOAWAY, 0, 0, &goaway)].concat()
 }

@@ -50,6 +50,8 @@ pub(crate) struct FrameRewriter {
     /// Frames that wait for the end of the current DATA frame.
     inserted: Vec<u8>,
     output: BytesMut,
+    /// Input that waits until the output is taken, because a repair can make a header block much larger.
+    backlog: Vec<u8>,
     error: Option<FrameError>,
 }
 
@@ -107,7 +109,12 @@ impl FrameRewriter {
             if let Some(error) = self.error {
                 return Poll::Ready(Err(error.into()));
             }
-            ready!(Pin::new(stream).poll_read(cx, into))?;
+            if self.backlog.is_empty() {
+                ready!(Pin::new(stream).poll_read(cx, into))?;
+            } else {
+                let length = self.backlog.len().min(into.remaining());
+                into.put_slice(self.backlog.drain(..length).as_slice());
+            }
             if into.filled().len() == start {
                 return Poll::Ready(Ok(true));
             }
@@ -174,6 +181,10 @@ impl FrameRewriter {
         let (mut at, mut unchanged) = (0, 0);
         while at < bytes.len() && self.error.is_none() {
             let rest = &bytes[at..];
+            if self.output.len() > self.max_payload_bytes {
+                self.backlog.splice(..0, rest.iter().copied());
+                break;
+            }
             let (length, is_kept) = if self.passing > 0 {
                 let length = self.passing.min(rest.len());
                 self.passing -= length;
@@ -268,5 +279,26 @@ impl FrameRewriter {
         let FrameEdit::Replace(frames) = edit(header, head) else { return true };
         self.output.extend_from_slice(&frames);
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expanded_blocks_are_produced_one_at_a_time() {
+        let input: Vec<u8> =
+            (0..100).flat_map(|stream| crate::frame::encode(HEADERS, END_HEADERS, stream, &[])).collect();
+        let (mut rewriter, mut input) = (FrameRewriter::incoming(0, &Limits::DEFAULT), &input[..]);
+        let (mut buffer, mut cx) = (vec![0; 20_000], Context::from_waker(std::task::Waker::noop()));
+        for stream in 0..100 {
+            let expand =
+                |header: FrameHeader, _: &[u8]| FrameEdit::Replace(vec![header.stream as u8; 20_000]);
+            assert!(
+                rewriter.poll_read(&mut input, &mut cx, &mut ReadBuf::new(&mut buffer), expand).is_ready()
+            );
+            assert_eq!((buffer[0], rewriter.output.len()), (stream, 0));
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Reads and edits the head of an HTTP/2 request for routes.
 //!
 //! Invariant: routes and access rules see the host and the target that the application gets, also where a carrier has them.
+//! If a request has both `:authority` and `Host`, the authority is its host (RFC 9113, 8.3.1).
 
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::plan::{RequestPlan, edit_header_map};

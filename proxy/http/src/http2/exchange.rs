@@ -74,6 +74,8 @@ struct Exchange<'a, F, D> {
     is_repeated: bool,
     /// How many attempts an application may have processed.
     deliveries: u32,
+    /// Whether a running application has refused an attempt.
+    is_refused: bool,
 }
 
 /// The stream to the application.
@@ -106,6 +108,7 @@ pub(super) fn forward<'a, D: Dispatch>(
         request_body: BodyForwarder::request(body, client.limits.peer),
         is_repeated: false,
         deliveries: 0,
+        is_refused: false,
         deadline: None,
     };
     carrier::prepare_request(&mut exchange.head);
@@ -164,6 +167,16 @@ fn cancelled(reset: Result<Reason, h2::Error>) -> ExchangeError {
 /// The code with which the peer reset the stream, if it did.
 fn reset_reason(error: &h2::Error) -> Option<Reason> {
     error.reason().filter(|_| error.is_reset() && error.is_remote())
+}
+
+/// Fails if the application has ended its connection because of a head above its limit. A retry would end another one.
+fn check_head_limit(error: &h2::Error, head_bytes: usize, limit: usize) -> Result<(), ProxyError> {
+    if head_bytes <= limit || error.is_reset() || error.reason() == Some(Reason::NO_ERROR) {
+        return Ok(());
+    }
+    let details =
+        format!("the application closed the connection after a head above its limit of {limit} bytes");
+    Err(ProxyError::new(ProxyErrorKind::HeadTooLarge, &details))
 }
 
 /// Reports a failed upstream stream.
@@ -239,10 +252,12 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             if is_retry {
                 self.update_grpc_timeout()?;
             }
+            self.begin_delivery()?;
             let (mut response, send) = match permit.send(self.head.clone(), self.request_body.is_sent()) {
                 Ok(opened) => opened,
                 // The connection has ended or got GOAWAY, and nothing was sent.
                 Err(error) if error.is_io() || error.is_go_away() => {
+                    self.undo_delivery();
                     permit.retire_connection();
                     report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Stale));
                     report(&mut self.dispatch, RequestEvent::Resent);
@@ -253,7 +268,6 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                     return Err(ExchangeError::Reply(ProxyError::new(ProxyErrorKind::BadRequest, &details)));
                 }
             };
-            self.deliveries += 1;
             let mut upstream = UpstreamRequest { send, is_stopped: false, permit };
             let head = poll_fn(|cx| {
                 let head = self.poll_response_head(&mut upstream, &mut response, cx);
@@ -274,22 +288,47 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 Err(error) if self.retries_timeout(&error) => continue,
                 Err(error) => return Err(self.cancel(&mut upstream, error)),
             };
-            if !error.is_reset() && head_bytes > upstream.permit.max_head_bytes() {
-                let limit = upstream.permit.max_head_bytes();
-                let details = format!(
-                    "the application closed the connection after a head above its limit of {limit} bytes"
-                );
-                return Err(ProxyError::new(ProxyErrorKind::HeadTooLarge, &details).into());
-            }
+            check_head_limit(&error, head_bytes, upstream.permit.max_head_bytes())?;
             if !self.retries_failure(&error, &mut upstream.permit) {
                 return Err(ExchangeError::Upstream(error));
             }
         }
     }
 
+    /// Counts an attempt that an application may process. Fails if a GOAWAY has told the client to send the request again.
+    fn begin_delivery(&mut self) -> Result<(), ExchangeError> {
+        if !self.client.go_away.try_deliver(self.respond.stream_id().into()) {
+            self.respond.send_reset(Reason::REFUSED_STREAM);
+            return Err(ExchangeError::Cancelled(Reason::CANCEL));
+        }
+        self.deliveries += 1;
+        Ok(())
+    }
+
+    /// Records that the application has not processed the last attempt.
+    fn undo_delivery(&mut self) {
+        self.deliveries -= 1;
+        if self.deliveries == 0 {
+            self.client.go_away.record_unprocessed(self.respond.stream_id().into());
+        }
+    }
+
+    /// Whether this is an unprocessed call that its client sends again after a GOAWAY.
+    fn is_repeated_by_client(&self) -> bool {
+        self.deliveries == 0 && self.is_grpc && has_channel_state(self.head.headers())
+    }
+
+    /// Tells the client that the request was not processed, because the connection to its server has ended.
+    fn refuse(&mut self) {
+        if self.is_repeated_by_client() {
+            self.client.go_away.send();
+        }
+        self.respond.send_reset(Reason::REFUSED_STREAM);
+    }
+
     /// Decides whether a call that got no connection also ends the client's.
     async fn classify_checkout_error(&mut self, error: ProxyError) -> ExchangeError {
-        let may_refuse = self.deliveries == 0 && self.is_grpc && has_channel_state(self.head.headers());
+        let may_refuse = self.is_repeated_by_client() && !self.is_refused;
         match self.client.destination.filter(|_| may_refuse && error.kind.means_no_server()) {
             Some(to) if to.confirm_unreachable(&self.client.pools).await => ExchangeError::Unreachable(error),
             _ => ExchangeError::Reply(error),
@@ -364,9 +403,10 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             permit.retire_connection();
         }
         let is_refused = reset_reason(error) == Some(Reason::REFUSED_STREAM);
+        self.is_refused |= is_refused;
         let is_go_away = error.is_go_away() && error.is_remote();
         let trigger = if is_refused || is_go_away {
-            self.deliveries -= 1;
+            self.undo_delivery();
             RetryTrigger::Unprocessed
         } else if error.is_io() && permit.is_reused && self.dispatch.selector().repeats_idempotent_http2() {
             RetryTrigger::ReusedConnectionLost
@@ -501,17 +541,16 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM);
             }
             ExchangeError::Reply(error) if error.kind == ProxyErrorKind::ConnectionRefused => {
-                return self.respond.send_reset(Reason::REFUSED_STREAM);
+                return self.refuse();
             }
             ExchangeError::Reply(error) => error,
             ExchangeError::Unreachable(error) => {
                 report(&mut self.dispatch, RequestEvent::grpc_error(&error));
-                self.client.close_gracefully();
-                return self.respond.send_reset(Reason::REFUSED_STREAM);
+                return self.refuse();
             }
             // The request was not processed, but is too large for a retry here. The client may send it again.
             ExchangeError::Upstream(error) if error.is_go_away() && error.is_remote() => {
-                return self.respond.send_reset(Reason::REFUSED_STREAM);
+                return self.refuse();
             }
             ExchangeError::Upstream(error) => match reset_reason(&error) {
                 Some(reason) => return self.respond.send_reset(reason),

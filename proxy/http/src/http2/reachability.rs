@@ -13,10 +13,12 @@ use http::header::USER_AGENT;
 use std::future::poll_fn;
 use std::time::Duration;
 use tokio::io::AsyncRead;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A client that has sent no request this long after its preface is taken to wait for SETTINGS.
 const EARLY_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
+/// The connect timeout of gRPC clients.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most bytes that are searched for a request.
 const MAX_EARLY_BYTES: usize = 4096;
 
@@ -26,7 +28,7 @@ pub trait Reachability: Sync {
     fn is_in_doubt(&self) -> bool;
 
     /// Tries to connect to the destination's backends. Returns whether all are unreachable.
-    fn probe<'a>(&'a self, pools: &'a ClientPools) -> BoxFuture<'a, bool>;
+    fn is_unreachable<'a>(&'a self, pools: &'a ClientPools) -> BoxFuture<'a, bool>;
 
     /// After a call has found its backend unreachable: returns whether all backends are.
     fn confirm_unreachable<'a>(&'a self, pools: &'a ClientPools) -> BoxFuture<'a, bool>;
@@ -57,7 +59,10 @@ pub(super) async fn admit(
     };
     let probing = async {
         sleep(EARLY_REQUEST_TIMEOUT).await;
-        if destination.probe(pools).await { Admission::Close } else { Admission::Reachable }
+        match timeout(PROBE_TIMEOUT, destination.is_unreachable(pools)).await {
+            Ok(false) => Admission::Reachable,
+            Ok(true) | Err(_) => Admission::Close,
+        }
     };
     tokio::select! {
         biased;

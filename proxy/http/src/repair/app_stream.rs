@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(crate) struct AppStream<S> {
+pub(crate) struct RepairingStream<S> {
     stream: S,
     outgoing: FrameRewriter,
     incoming: FrameRewriter,
@@ -21,10 +21,10 @@ pub(crate) struct AppStream<S> {
     max_head_bytes: Arc<OnceLock<u32>>,
 }
 
-impl<S> AppStream<S> {
+impl<S> RepairingStream<S> {
     /// Boxed, because the futures of a connection hold its stream several times.
     pub(crate) fn boxed(stream: S, limits: &Limits) -> Box<Self> {
-        Box::new(AppStream {
+        Box::new(RepairingStream {
             stream,
             outgoing: FrameRewriter::outgoing(HTTP2_PREFACE.len()),
             incoming: FrameRewriter::incoming(0, limits),
@@ -48,9 +48,9 @@ fn restore(header: FrameHeader, frames: &[u8]) -> FrameEdit {
     FrameEdit::Keep
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for AppStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RepairingStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let AppStream { stream, incoming, responses, max_head_bytes, .. } = self.get_mut();
+        let RepairingStream { stream, incoming, responses, max_head_bytes, .. } = self.get_mut();
         let mut edit = |header, frames: &[u8]| {
             if let Some(bytes) = frame::max_header_list_size(header, frames) {
                 max_head_bytes.get_or_init(|| bytes);
@@ -62,20 +62,20 @@ impl<S: AsyncRead + Unpin> AsyncRead for AppStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for AppStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RepairingStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let AppStream { stream, outgoing, .. } = self.get_mut();
+        let RepairingStream { stream, outgoing, .. } = self.get_mut();
         outgoing.poll_write(stream, cx, bytes, restore)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let AppStream { stream, outgoing, .. } = self.get_mut();
+        let RepairingStream { stream, outgoing, .. } = self.get_mut();
         ready!(outgoing.poll_write_output(stream, cx))?;
         Pin::new(stream).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let AppStream { stream, outgoing, .. } = self.get_mut();
+        let RepairingStream { stream, outgoing, .. } = self.get_mut();
         ready!(outgoing.poll_write_output(stream, cx))?;
         Pin::new(stream).poll_shutdown(cx)
     }

@@ -1,6 +1,6 @@
 //! Properties of the repair, for any framing, any use of the dynamic table, and any sizes of reads and writes.
 
-use super::app_stream::AppStream;
+use super::app_stream::RepairingStream;
 use super::check::{fuzz_repair, repaired};
 use super::request::RequestRules;
 use super::*;
@@ -120,7 +120,7 @@ proptest! {
         let sent = connection(&[b"\x84\x10\x18", Carrier::Path.name().as_str().as_bytes(), b"\x02/<"].concat());
         let ((stream, mut app), mut received) = (duplex(capacity), Vec::new());
         let writing = async {
-            let mut stream = AppStream::boxed(stream, &Limits::DEFAULT);
+            let mut stream = RepairingStream::boxed(stream, &Limits::DEFAULT);
             for part in sent.chunks(size) {
                 stream.write_all(part).await.unwrap();
             }

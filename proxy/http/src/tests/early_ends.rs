@@ -2,7 +2,7 @@
 
 use super::raw_http2::{RawPeer, WINDOW_UPDATE, connect};
 use super::*;
-use crate::frame::{self, DATA, END_STREAM, RST_STREAM, SETTINGS};
+use crate::frame::{self, DATA, END_STREAM, GOAWAY, RST_STREAM, SETTINGS};
 
 const POST: &str = ":method=POST|:scheme=http|:authority=a|:path=/";
 
@@ -29,6 +29,34 @@ async fn reset_follows_the_data_that_came_before_it() {
         client.data_lengths(expected).await;
         assert_eq!(client.next(RST_STREAM).await.1, [0, 0, 0, 2]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reset_follows_the_head_without_an_empty_frame() {
+    let (mut client, mut server) = open_response(1 << 20).await;
+    server.send(RST_STREAM, 0, 1, &[0, 0, 0, 8]).await;
+    assert_eq!(client.head().await, ":status=200");
+    assert_eq!(client.next(RST_STREAM).await.1, [0, 0, 0, 8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unprocessed_call_that_is_too_large_to_repeat_is_above_the_last_stream_of_a_goaway() {
+    let (mut client, mut server) = open_response(1 << 20).await;
+    client.head().await;
+    client.send_head(0, 3, &format!("{POST}|content-type=application/grpc|user-agent=grpc-c/1")).await;
+    for _ in 0..5 {
+        client.send(DATA, 0, 3, &[0; 16 * KIB]).await;
+    }
+    settle().await;
+    let last_stream_is_1 = [0, 0, 0, 1, 0, 0, 0, 0];
+    server.send(GOAWAY, 0, 0, &last_stream_is_1).await;
+    assert_eq!(client.next(GOAWAY).await.1, last_stream_is_1);
+    client.send_head(END_STREAM, 5, POST).await;
+    for refused in [3, 5] {
+        assert_eq!(client.next(RST_STREAM).await.0.stream, refused);
+    }
+    server.send(DATA, END_STREAM, 1, b"ok").await;
+    assert_eq!(client.next(DATA).await.1, b"ok");
 }
 
 /// .NET reads a response only after its upload has ended.

@@ -4,12 +4,11 @@ use super::http2::{Client, serve_app};
 use super::raw_http2::RawPeer;
 use super::*;
 use crate::AttemptFailure;
-use crate::frame::{ACK, DATA, END_STREAM, FRAME_HEADER_BYTES, FrameHeader, PING, RST_STREAM};
+use crate::frame::{ACK, DATA, END_STREAM, FRAME_HEADER_BYTES, FrameHeader, GOAWAY, PING, RST_STREAM};
 use crate::http2::IsolationPermit;
 use http::HeaderMap;
 use tokio::sync::Semaphore;
 
-const GOAWAY: u8 = 7;
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 
 /// A proxy whose requests go to its pods in turn.
@@ -149,7 +148,6 @@ async fn clients_have_their_own_connections_up_to_the_limit_and_then_share() {
     long_polls(3).await;
 }
 
-/// Netty ends a connection after 200 resets.
 #[tokio::test(start_paused = true)]
 async fn shared_connection_is_retired_after_many_resets() {
     let (service, mut apps) = Service::new(1, 0);
@@ -160,7 +158,7 @@ async fn shared_connection_is_retired_after_many_resets() {
     while resets < 200 && Client::new(service.accept()).await.cancel_one(&mut app).await == 0 {
         resets += 1;
     }
-    assert_eq!(resets, 100);
+    assert_eq!(resets, 16);
     respond.send_response(http::Response::new(()), true).unwrap();
     assert_eq!(within(response).await.unwrap().status(), 200);
 }

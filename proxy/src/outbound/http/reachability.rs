@@ -59,7 +59,7 @@ impl Reachability for HttpClient<'_> {
         })
     }
 
-    fn probe<'a>(&'a self, pools: &'a ClientPools) -> BoxFuture<'a, bool> {
+    fn is_unreachable<'a>(&'a self, pools: &'a ClientPools) -> BoxFuture<'a, bool> {
         let connect = move |backend| {
             let mut selector = ServiceSelector::new(self, None);
             selector.set_backend(Some(backend), Default::default());
@@ -80,7 +80,7 @@ impl Reachability for HttpClient<'_> {
         Box::pin(async move {
             match self.backends() {
                 Some((port, backends)) if backends.len() == 1 => self.record_reachability(&port, true),
-                _ => timeout(CONFIRMATION_TIMEOUT, self.probe(pools)).await.unwrap_or(false),
+                _ => timeout(CONFIRMATION_TIMEOUT, self.is_unreachable(pools)).await.unwrap_or(false),
             }
         })
     }

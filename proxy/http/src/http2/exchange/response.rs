@@ -5,7 +5,7 @@ use super::{
 };
 use crate::budget;
 use crate::dispatch::Dispatch;
-use crate::error::ProxyError;
+use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::RequestEvent;
 use crate::filter::RequestFilter;
 use crate::http2::body::{BodyError, BodyForwarder, grpc_status};
@@ -20,10 +20,12 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long a reset waits for the client to take the data that came before it.
 const RESET_DELAY: Duration = Duration::from_secs(1);
+/// How long it waits if the HTTP/2 library already has all of that data.
+const FLUSH_DELAY: Duration = Duration::from_millis(10);
 
 /// A response whose head was sent to the client.
 pub(super) struct OpenResponse {
@@ -60,16 +62,22 @@ impl OpenResponse {
         match abort {
             Abort::GrpcStatus(error) => {
                 body.end_with(error.to_grpc_trailers());
-                if let Err(BodyError::OverBudget) = poll_fn(move |cx| body.poll(sending, dispatch, cx)).await
-                {
-                    send.send_reset(Reason::ENHANCE_YOUR_CALM);
+                // A client that does not read must not keep a request in flight after its timeout.
+                let limit = if error.kind == ProxyErrorKind::Timeout { RESET_DELAY } else { Duration::MAX };
+                match timeout(limit, poll_fn(move |cx| body.poll(sending, dispatch, cx))).await {
+                    Ok(Err(BodyError::OverBudget)) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
+                    Ok(_) => {}
+                    Err(_) => send.send_reset(Reason::CANCEL),
                 }
             }
             Abort::Reset(reason) => {
                 // A reset makes the library discard the stream's unwritten frames, including its head.
                 let (_on_drop, written) = oneshot::channel();
                 let rest = Bytes::from_owner(LastData { data: body.take_sendable(), _on_drop });
-                if sending.send_data(rest, false).is_ok() {
+                if rest.is_empty() {
+                    // Clients end a connection after a number of empty DATA frames.
+                    sleep(FLUSH_DELAY).await;
+                } else if sending.send_data(rest, false).is_ok() {
                     let _ = timeout(RESET_DELAY, written).await;
                 }
                 send.send_reset(reason);

@@ -1,10 +1,12 @@
 //! The upstream HTTP/2 connections of one client connection.
 //!
 //! Servers have limits for each connection: on running streams, unread data, resets and pings. So a client has its own
-//! connections to each endpoint, which close when it leaves. It uses shared ones only if it gets no [`super::IsolationPermit`].
+//! connections to each endpoint, which close when it leaves. It uses shared ones only if it gets no [`IsolationPermit`].
 
 use super::keepalive::{ClientPings, PendingPongs, Pinger};
-use super::{Checkout, CheckoutError, Http2Pool, NewConnection, PendingConnection, StreamPermit, lock};
+use super::{
+    Checkout, CheckoutError, Http2Pool, IsolationPermit, NewConnection, PendingConnection, StreamPermit, lock,
+};
 use crate::error::ProxyError;
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::limits::Limits;
@@ -21,16 +23,26 @@ pub struct ClientPools {
     limits: Limits,
     /// `None` for a client that always shares.
     pings: Option<Arc<ClientPings>>,
-    /// The endpoint's common pool identifies it.
-    pools: Mutex<Vec<(Weak<ConnectionPool>, Arc<Http2Pool>)>>,
+    pools: Mutex<PoolList>,
+}
+
+/// Each pool with the common pool of its endpoint, which identifies that endpoint.
+type PoolList = Vec<(Weak<ConnectionPool>, Arc<Http2Pool>)>;
+
+/// Adds a pool, and removes those without connections.
+fn add_pool(pools: &mut PoolList, endpoint: Weak<ConnectionPool>) -> Arc<Http2Pool> {
+    let pool = Arc::default();
+    pools.retain(|(_, pool)| !pool.is_empty());
+    pools.push((endpoint, Arc::clone(&pool)));
+    pool
 }
 
 /// The state of a request's checkout between polls.
 #[derive(Default)]
 pub(crate) struct PendingCheckout {
     opening: Option<PendingConnection>,
-    /// The pools of a request that needs a connection for itself.
-    single_use: Option<Box<ClientPools>>,
+    /// Whether that connection is only for this request.
+    is_single_use: bool,
 }
 
 impl fmt::Debug for ClientPools {
@@ -58,24 +70,33 @@ impl ClientPools {
         if let Some((_, pool)) = pools.iter().find(|(of, _)| of.as_ptr() == Arc::as_ptr(endpoint)) {
             return pool.checkout(new);
         }
-        let (new, pool) = (new()?, Arc::<Http2Pool>::default());
-        pools.retain(|(_, pool)| !pool.is_empty());
-        pools.push((Arc::downgrade(endpoint), Arc::clone(&pool)));
-        pool.checkout(|| Some(new))
+        let new = new()?;
+        add_pool(&mut pools, Arc::downgrade(endpoint)).checkout(|| Some(new))
+    }
+
+    fn new_connection<S: EndpointSelector>(
+        &self,
+        selector: &S,
+        (pool, endpoint): &(Arc<ConnectionPool>, S::Endpoint),
+        owner: Option<(IsolationPermit, Arc<ClientPings>)>,
+    ) -> NewConnection {
+        NewConnection {
+            connect: selector.connect(endpoint),
+            limits: self.limits,
+            endpoint: Arc::clone(pool),
+            owner,
+        }
     }
 
     /// Reserves a stream to a picked endpoint. `pending` is the caller's state between polls, and begins as `None`.
     pub(crate) fn poll_checkout<S: EndpointSelector>(
         &self,
         selector: &S,
-        (pool, endpoint): &(Arc<ConnectionPool>, S::Endpoint),
+        picked @ (pool, _): &(Arc<ConnectionPool>, S::Endpoint),
         pending: &mut Option<PendingConnection>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<StreamPermit, CheckoutError>> {
-        let new = |owner| {
-            let connect = selector.connect(endpoint);
-            Some(NewConnection { connect, limits: self.limits, endpoint: Arc::clone(pool), owner })
-        };
+        let new = |owner| Some(self.new_connection(selector, picked, owner));
         let new_own = || {
             let pings = self.pings.clone()?;
             new(Some((selector.isolation_permit()?, pings)))
@@ -101,19 +122,24 @@ impl ClientPools {
         head_bytes: usize,
         selector: &S,
         picked: &(Arc<ConnectionPool>, S::Endpoint),
-        PendingCheckout { opening, single_use }: &mut PendingCheckout,
+        PendingCheckout { opening, is_single_use }: &mut PendingCheckout,
         cx: &mut Context<'_>,
     ) -> Poll<Result<StreamPermit, CheckoutError>> {
-        if single_use.is_none() {
-            let permit = ready!(self.poll_checkout(selector, picked, opening, cx))?;
-            if head_bytes <= permit.max_head_bytes() {
-                return Poll::Ready(Ok(permit));
+        let permit = ready!(self.poll_checkout(selector, picked, opening, cx))?;
+        if *is_single_use {
+            permit.retire_connection();
+        } else if head_bytes > permit.max_head_bytes() {
+            let owner = self.pings.clone().map(|pings| (IsolationPermit::default(), pings));
+            let pool = add_pool(&mut lock(&self.pools), Weak::new());
+            if let Some(Checkout::Pending(own)) =
+                pool.checkout(|| Some(self.new_connection(selector, picked, owner)))
+            {
+                (*opening, *is_single_use) = (Some(own), true);
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
-            *opening = None;
         }
-        single_use
-            .get_or_insert_with(|| Box::new(Self::isolated(self.limits)))
-            .poll_checkout(selector, picked, opening, cx)
+        Poll::Ready(Ok(permit))
     }
 
     /// Finds an endpoint that accepts an HTTP/2 connection, and keeps that connection for the client's requests.

@@ -5,13 +5,13 @@ use super::keepalive::{ClientPings, Pinger};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
 use crate::read::discard_to_end;
-use crate::repair::app_stream::AppStream;
+use crate::repair::app_stream::RepairingStream;
 use crate::settings::{self, MAX_UPSTREAM_STREAMS};
 use crate::stream::UpstreamStream;
 use crate::write_batch::BatchedStream;
 use bytes::Bytes;
+use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
-use h2::{Reason, SendStream};
 use http::Request;
 use std::future::poll_fn;
 use std::io;
@@ -32,6 +32,8 @@ const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A connection takes no new streams after this many resets by the proxy. With the resets of its open streams, that stays below
 /// the 200 at which Netty and gRPC for Java end a connection (rapid reset).
 const MAX_RESETS: usize = 100;
+/// The same for a connection that clients share. Servers with the `h2` library end one after a burst of 20 resets.
+const MAX_SHARED_RESETS: usize = 16;
 /// How long a connection without streams may take to write its last frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -89,7 +91,7 @@ pub(crate) struct Http2Connection {
 
 /// Reads and writes the frames of a connection.
 pub(super) struct ConnectionDriver {
-    connection: h2::client::Connection<BatchedStream<Box<AppStream<SharedStream>>>, Bytes>,
+    connection: h2::client::Connection<BatchedStream<Box<RepairingStream<SharedStream>>>, Bytes>,
     stream: SharedStream,
     pings: Option<Arc<ClientPings>>,
 }
@@ -101,7 +103,7 @@ pub(super) async fn handshake(
     pings: Option<Arc<ClientPings>>,
 ) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
-    let repaired = AppStream::boxed(stream.clone(), limits);
+    let repaired = RepairingStream::boxed(stream.clone(), limits);
     let max_head_bytes = repaired.max_head_bytes();
     let handshake = async {
         let (requests, mut connection) =
@@ -126,7 +128,10 @@ pub(super) async fn handshake(
         streams: AtomicUsize::new(0),
         max_streams: max_streams.min(MAX_UPSTREAM_STREAMS as usize),
         max_head_bytes: max_head_bytes.get().map_or(usize::MAX, |bytes| *bytes as usize),
-        pinger: pings.clone().zip(connection.ping_pong()).map(|(pings, sender)| Pinger::new(pings, sender)),
+        pinger: pings
+            .clone()
+            .zip(connection.ping_pong())
+            .map(|(pings, sender)| Pinger::new(pings, sender, round_trip)),
         resets: AtomicUsize::new(0),
         round_trip,
         was_used: AtomicBool::new(false),
@@ -158,7 +163,8 @@ impl ConnectionDriver {
                 // Wait for the application's close, so that it sees no reset.
                 let _ = timeout(CHECK_INTERVAL, discard_to_end(&mut stream)).await;
             }
-            (Err(error), Some(pings)) if error.reason() == Some(Reason::ENHANCE_YOUR_CALM) => {
+            // The library shows the debug data of a GOAWAY only in its message.
+            (Err(error), Some(pings)) if error.to_string().contains("too_many_pings") => {
                 pings.record_too_frequent();
             }
             // The streams of a connection that fails report the error themselves.
@@ -252,7 +258,8 @@ impl StreamPermit {
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        if self.is_open && self.connection.resets.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_RESETS {
+        let limit = if self.connection.pinger.is_some() { MAX_RESETS } else { MAX_SHARED_RESETS };
+        if self.is_open && self.connection.resets.fetch_add(1, Ordering::Relaxed) + 1 >= limit {
             self.retire_connection();
         }
         if self.connection.streams.fetch_sub(1, Ordering::Relaxed) == 1 {

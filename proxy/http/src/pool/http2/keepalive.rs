@@ -19,7 +19,7 @@ const RECENT_RESPONSE: Duration = Duration::from_millis(500);
 const TOLERATED_PINGS: u32 = 3;
 /// The interval at which a gRPC server with default settings accepts any number of pings, with a margin.
 const TOLERATED_INTERVAL: Duration = Duration::from_secs(310);
-/// A server whose pong is this late counts as unresponsive if the client then gives up.
+/// A server whose pong takes this long, plus four round trips, counts as unresponsive if the client then gives up.
 const LATE_PONG: Duration = Duration::from_millis(500);
 
 /// The client's pings in a row, with no response data from any server between them.
@@ -77,7 +77,7 @@ impl ClientPings {
         PendingPongs(pinged.map(|connection| Arc::downgrade(&connection)).collect())
     }
 
-    /// Records a server's GOAWAY with `ENHANCE_YOUR_CALM`. The client does not see it, so the proxy slows down in its place.
+    /// Records a server's GOAWAY with `too_many_pings`. The client does not see it, so the proxy slows down in its place.
     pub(super) fn record_too_frequent(&self) {
         self.is_too_frequent.store(true, Relaxed);
     }
@@ -86,6 +86,7 @@ impl ClientPings {
 /// The pings on one isolated upstream connection.
 pub(super) struct Pinger {
     client: Arc<ClientPings>,
+    round_trip: Duration,
     state: Mutex<PingerState>,
 }
 
@@ -96,9 +97,9 @@ struct PingerState {
 }
 
 impl Pinger {
-    pub(super) fn new(client: Arc<ClientPings>, ping_pong: PingPong) -> Self {
+    pub(super) fn new(client: Arc<ClientPings>, ping_pong: PingPong, round_trip: Duration) -> Self {
         let state = PingerState { ping_pong, history: ServerHistory::default(), owes_pong: false };
-        Pinger { client, state: Mutex::new(state) }
+        Pinger { client, round_trip, state: Mutex::new(state) }
     }
 
     /// The state after any pong that has arrived. A closed connection owes none: its streams fail by themselves.
@@ -139,7 +140,9 @@ impl Pinger {
     /// Whether the server has sent nothing since a ping, and its pong is late.
     pub(super) fn is_unresponsive(&self) -> bool {
         let PingerState { history, owes_pong, .. } = *self.current_state();
-        owes_pong && history.run > 0 && history.last_ping.is_some_and(|at| at.elapsed() >= LATE_PONG)
+        owes_pong
+            && history.run > 0
+            && history.last_ping.is_some_and(|at| at.elapsed() >= LATE_PONG + 4 * self.round_trip)
     }
 }
 

@@ -15,12 +15,11 @@ impl TestMesh {
         within("SETTINGS or a close", client.io.read_u8()).await.is_ok()
     }
 
-    /// Asserts that a call is refused, after a GOAWAY.
+    /// Asserts that a call is above the last stream of a GOAWAY.
     async fn expect_refused_call(&self) {
         let client = self.connect_h2().await;
         let (response, _send) = client.open(call_of_grpc_go(), true).await;
-        assert_eq!(within("a reset", response).await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
-        assert!(client.0.ready().await.is_err());
+        assert!(within("a GOAWAY", response).await.unwrap_err().is_go_away());
     }
 }
 
@@ -70,6 +69,13 @@ async fn channel_stays_ready_while_any_backend_has_a_server() {
     mesh.set_routing(&[http_route(rules)], &[("down", &down), ("other", &[])]);
     mesh.expect_refused_call().await;
     assert!(!mesh.becomes_ready().await);
+}
+
+#[tokio::test]
+async fn server_that_refuses_streams_is_reachable() {
+    let overloaded = |(_, mut respond): H2Stream| respond.send_reset(h2::Reason::REFUSED_STREAM);
+    let mesh = TestMesh::to(serve_h2(usize::MAX, overloaded).await).await;
+    assert_eq!(mesh.connect_h2().await.call(call_of_grpc_go()).await.headers()["grpc-status"], "14");
 }
 
 /// A client repeats a refused call, although it may not be idempotent.
