@@ -18,7 +18,7 @@ use crate::filter::{FilterAction, NoFilters, RequestFilter};
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
 use crate::plan::{HeaderEdit, LazyPlan, LocalResponse};
-use crate::pool::http1::{PoolClient, ReuseScope};
+use crate::pool::http1::{PoolClient, PoolLease, ReuseScope};
 use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
 use crate::selector::{EndpointPin, EndpointSelector};
@@ -41,8 +41,6 @@ use upstreams::{ClientUpstreams, Upstream};
 
 /// How long a closing connection discards what the client still sends.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A pooled connection that ends within this time and two round trips of its checkout was probably closing already.
-const CLOSE_RACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// What to do with the client's connection at the end.
 pub enum ConnectionEnd {
@@ -396,18 +394,18 @@ fn after_failure(
     let is_timeout = matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
     let Upstream { stream, lease } = attempt.upstream;
     let (refusal, reused) = (stream.refusal(), lease.filter(|lease| lease.is_reused()));
+    let is_reused = reused.is_some() || !stream.is_accepted();
     // Whether the connection may have been closing already.
-    let is_stale = reused.is_some() || !stream.is_accepted();
-    if let Some(lease) =
-        reused.filter(|lease| is_lost && lease.elapsed() < CLOSE_RACE_PERIOD + 2 * stream.round_trip())
-    {
+    let was_closing = |lease: &PoolLease| lease.may_have_been_closing(stream.round_trip());
+    let is_stale = is_reused && reused.as_ref().is_none_or(was_closing);
+    if let Some(lease) = reused.filter(|_| is_lost && is_stale) {
         lease.on_found_closed();
-        // A client that has half-closed so soon still waits for its response.
+        // A client that has half-closed right after its request still waits for the response.
         attempt.request.has_client_closed &= !attempt.request.is_idempotent;
     }
     let trigger = match refusal {
         Some(_) if is_lost => RetryTrigger::Unprocessed,
-        None if is_lost && (is_stale || attempt.is_client_reused) => RetryTrigger::ReusedConnectionLost,
+        None if is_lost && (is_reused || attempt.is_client_reused) => RetryTrigger::ReusedConnectionLost,
         None if is_lost || is_timeout => RetryTrigger::NoResponse,
         _ => RetryTrigger::Aborted,
     };
@@ -449,7 +447,7 @@ async fn checkout(
         return Ok(Upstream { stream, lease: None });
     }
     let (pool, endpoint) = steps::pick(dispatch).map_err(AfterRequest::Reply)?;
-    let (lease, pooled) = upstreams.pooled.checkout(pool, scope);
+    let (mut lease, pooled) = upstreams.pooled.checkout(pool, scope);
     if let Some(stream) = pooled {
         return Ok(Upstream { stream, lease: Some(lease) });
     }
@@ -458,6 +456,7 @@ async fn checkout(
         or_timeout(connecting.as_mut().poll(cx), dispatch, cx)
     })
     .await?;
+    lease.on_connected();
     Ok(Upstream { stream, lease: Some(lease) })
 }
 
@@ -515,6 +514,7 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
             report(dispatch, RequestEvent::Sent { round_trip: upstream.round_trip() });
         }
         if !was_closed && request.has_client_closed() && !is_complete {
+            lease.iter_mut().for_each(PoolLease::on_client_closed);
             report(dispatch, RequestEvent::ClientClosed);
         }
         // An application may answer early and still read the body. So the upload goes on until one side ends it.

@@ -59,6 +59,7 @@ struct TestProxy {
     /// The error for each request, if the proxy admits none.
     overload: Option<ProxyError>,
     pool: Arc<ConnectionPool>,
+    connect_time: Option<Duration>,
     connections: mpsc::UnboundedSender<DuplexStream>,
     /// How many streams were counted in the memory budget.
     tracked: Arc<AtomicUsize>,
@@ -78,7 +79,15 @@ impl TestProxy {
         let (connections, accepted) = mpsc::unbounded_channel();
         let (pool, tracked) = Default::default();
         (
-            TestProxy { limits: Limits::DEFAULT, identity: None, overload: None, pool, connections, tracked },
+            TestProxy {
+                limits: Limits::DEFAULT,
+                identity: None,
+                overload: None,
+                pool,
+                connect_time: None,
+                connections,
+                tracked,
+            },
             TestApp(accepted),
         )
     }
@@ -146,7 +155,11 @@ impl EndpointSelector for TestProxy {
     fn connect(&self, (): &()) -> ConnectFuture {
         let (stream, app) = duplex(1024 * KIB);
         self.connections.send(app).unwrap();
-        Box::pin(async { Ok(Box::new(BufReader::new(stream)) as Box<dyn UpstreamStream>) })
+        let delay = self.connect_time.map(sleep);
+        Box::pin(async {
+            futures::future::OptionFuture::from(delay).await;
+            Ok(Box::new(BufReader::new(stream)) as Box<dyn UpstreamStream>)
+        })
     }
 
     fn observe(&mut self, _: RequestEvent<'_>) {}

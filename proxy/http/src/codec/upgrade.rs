@@ -25,6 +25,15 @@ pub(crate) fn names_only_h2c(bytes: &[u8]) -> bool {
     protocols(bytes).map(|protocol| protocol.eq_ignore_ascii_case(b"h2c")).eq([true])
 }
 
+/// Whether a head is a POST to `/session` or `/grpc`, with or without Docker's API version before it.
+fn is_docker_endpoint(bytes: &[u8]) -> bool {
+    let mut target = bytes.strip_prefix(b"POST ").unwrap_or_default();
+    if let Some(minor) = target.strip_prefix(b"/v1.") {
+        target = &minor[minor.iter().take_while(|byte| byte.is_ascii_digit()).count()..];
+    }
+    target.starts_with(b"/session ") || target.starts_with(b"/grpc ")
+}
+
 /// The protocols to which a server may switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UpgradeOffer {
@@ -44,7 +53,7 @@ impl UpgradeOffer {
             UpgradeOffer::None
         } else if !protocols(bytes).all(carries_requests) {
             UpgradeOffer::Tunnel
-        } else if bytes.starts_with(b"POST ")
+        } else if is_docker_endpoint(bytes)
             && request.body == BodyFraming::None
             && names_only_h2c(bytes)
             && !raw_headers(bytes).any(|header| header.name.eq_ignore_ascii_case(HTTP2_SETTINGS))

@@ -79,7 +79,7 @@ impl<'a> RequestForwarder<'a> {
             buffer.bytes.splice(..head.len, edited);
             head = parsed.map_err(ProxyError::invalid_request)?;
         }
-        // Only clients with repeatable requests can share a connection, so the application may close it after any other.
+        // `Connection: close` is removed only if the next such request could reuse the connection, which a POST cannot.
         head.close_header.take_if(|_| !head.is_idempotent || head.body != BodyFraming::None);
         if let Some(line) = head.close_header.clone() {
             head.len -= line.len();

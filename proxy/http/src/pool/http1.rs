@@ -14,6 +14,11 @@ use tokio::time::{Instant, timeout_at};
 
 type Stream = Box<dyn UpstreamStream>;
 
+/// A server's close that crosses a request arrives within this time plus two round trips, also on a busy node.
+const CLOSE_RACE_PERIOD: Duration = Duration::from_secs(1);
+/// A client that half-closes does so right after its request. A later FIN cancels the request.
+const HALF_CLOSE_PERIOD: Duration = Duration::from_millis(5);
+
 /// Identifies a client connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ClientId(u64);
@@ -120,15 +125,14 @@ impl PoolClient {
         loop {
             let Some(mut idle) = pool.http1.state().take(self.profile, scope, now) else { break };
             if is_quiet(&mut *idle.stream) && idle.stream.is_reusable() {
-                return (
-                    PoolLease { pool, checked_out: now, last_use: Some(idle.last_use), unanswered: None },
-                    Some(idle.stream),
-                );
+                return (PoolLease::new(pool, now, Some(idle.last_use)), Some(idle.stream));
             }
             close(&pool, idle);
         }
         let unanswered = Some(update(&pool, |state| state.on_connect(self.profile.id, scope, now)));
-        (PoolLease { pool, checked_out: now, last_use: None, unanswered }, None)
+        let mut lease = PoolLease::new(pool, now, None);
+        lease.unanswered = unanswered;
+        (lease, None)
     }
 
     /// Returns a connection after a complete exchange. `may_close` says that servers often close it after such an exchange.
@@ -141,6 +145,7 @@ impl PoolClient {
         }
         let this_use = ConnectionUse {
             opened: lease.last_use.map_or(lease.checked_out, |last| last.opened),
+            connect_time: lease.connect_time,
             checked_out: lease.checked_out,
             is_reused: lease.is_reused(),
             may_close,
@@ -169,21 +174,39 @@ pub(crate) struct PoolLease {
     /// The connection's previous exchange; `None` if the connection is new.
     last_use: Option<ConnectionUse>,
     unanswered: Option<UnansweredId>,
+    connect_time: Duration,
+    is_cancelled: bool,
 }
 
 impl PoolLease {
+    fn new(pool: Arc<ConnectionPool>, checked_out: Instant, last_use: Option<ConnectionUse>) -> Self {
+        let connect_time = last_use.map(|last| last.connect_time).unwrap_or_default();
+        PoolLease { pool, checked_out, last_use, unanswered: None, connect_time, is_cancelled: false }
+    }
+
     pub(crate) fn is_reused(&self) -> bool {
         self.last_use.is_some()
     }
 
-    pub(crate) fn elapsed(&self) -> Duration {
-        self.checked_out.elapsed()
+    /// Reports that the new connection is open.
+    pub(crate) fn on_connected(&mut self) {
+        self.connect_time = self.checked_out.elapsed();
+    }
+
+    /// Reports the client's FIN.
+    pub(crate) fn on_client_closed(&mut self) {
+        self.is_cancelled = self.checked_out.elapsed() > HALF_CLOSE_PERIOD;
+    }
+
+    /// For a reused connection that has just ended: whether the server may have closed it before the request arrived.
+    pub(crate) fn may_have_been_closing(&self, round_trip: Duration) -> bool {
+        !self.is_cancelled && self.checked_out.elapsed() < CLOSE_RACE_PERIOD + 2 * round_trip
     }
 
     /// Reports that the server has sent bytes.
     pub(crate) fn on_answered(&mut self) {
         if let Some(id) = self.unanswered.take() {
-            self.pool.http1.state().on_answered(id);
+            update(&self.pool, |state| state.on_answered(id, Instant::now()));
         }
     }
 

@@ -49,6 +49,9 @@ impl PreforkServer {
         let _worker = self.workers.acquire().await.unwrap();
         let mut lines = BufReader::new(stream).lines();
         while let Some(line) = lines.next_line().await.unwrap() {
+            if line.starts_with("GET /poll") {
+                sleep(5000 * MS).await;
+            }
             if !line.is_empty() {
                 continue;
             }
@@ -162,7 +165,7 @@ async fn unannounced_closes_lose_no_post_and_repeat_one_get() {
 
 #[tokio::test(start_paused = true)]
 async fn get_of_a_half_closed_client_is_repeated_only_if_it_met_a_closing_connection() {
-    for (pause, is_repeated) in [(MS, true), (5000 * MS, false)] {
+    for (pause, is_repeated) in [(MS, true), (50 * MS, false)] {
         let (proxy, mut app) = TestProxy::new();
         let [_other, mut server] = reused_connection(&proxy, &mut app, OK).await;
         let mut client = proxy.connect_http1();
@@ -245,6 +248,27 @@ async fn connections_are_reused_under_load() {
         // Most are opened before the pool knows that the server keeps connections open.
         assert!(connections <= 40, "{request}: {connections} connections for 320 requests");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_poll_does_not_turn_pooling_off() {
+    let pods = three_pods(100, 10 * MS);
+    let endpoints = pods.each_ref().map(PreforkServer::proxy);
+    tokio::spawn(keep_alive_load(endpoints[0].connect_http1(), "GET /poll HTTP/1.1||", 1));
+    sleep(300 * MS).await;
+    keep_alive_load(connect_balanced(&endpoints, 0), GET, 90).await;
+    assert_eq!(pods[0].connections.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_that_was_slow_to_open_serves_later_clients() {
+    let server = Arc::new(PreforkServer::new(4, MS));
+    let proxy = TestProxy { connect_time: Some(150 * MS), ..server.proxy() };
+    for _ in 0..20 {
+        new_connection_load(&proxy, GET, 1).await;
+        sleep(500 * MS).await;
+    }
+    assert_eq!(server.connections.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test(start_paused = true)]

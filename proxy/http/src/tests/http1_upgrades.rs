@@ -50,6 +50,11 @@ async fn docker_session_is_a_tunnel_unless_the_port_accepts_only_http() {
     let switch = "HTTP/1.1 101 Go|Upgrade: h2c||";
     let (request, response) = exchange(TestProxy::new(), DOCKER_SESSION, switch).await;
     assert_eq!((&*request, &*response), (DOCKER_SESSION, switch));
+    for (path, is_tunnel) in [("/v1.47/grpc", true), ("/orders", false), ("/sessions", false)] {
+        let (_, response) =
+            exchange(TestProxy::new(), &DOCKER_SESSION.replace("/session", path), switch).await;
+        assert_eq!(response == switch, is_tunnel, "{path}");
+    }
     let (request, response) = exchange(TestProxy::with_identity(None), DOCKER_SESSION, switch).await;
     assert_eq!(request, "POST /session HTTP/1.1|Content-Length: 0||");
     assert!(response.starts_with("HTTP/1.1 502 "), "{response}");

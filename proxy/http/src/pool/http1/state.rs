@@ -15,7 +15,7 @@ use tokio::time::Instant;
 const MAX_IDLE_CONNECTIONS: usize = 256;
 /// The idle timeout while the connection's last client is connected. The shortest common default of servers is 2 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest idle time before a request that cannot be repeated. It keeps clear of a server's idle timeout of 1 s, which a
+/// The longest idle time before a request that cannot be repeated. It is below a server's idle timeout of 1 s, which a
 /// busy client would not reach if all its requests went to one pod.
 const MAX_UNREPEATABLE_IDLE_TIME: Duration = Duration::from_millis(750);
 /// The idle timeout of a connection whose client has left.
@@ -25,10 +25,15 @@ const MAX_HANDOVER_AGE: Duration = Duration::from_millis(100);
 /// A client that is balanced over several pods occupies a worker of each. Once in this interval, the pool closes one such
 /// connection of at least this age.
 const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
+/// These three times grow by this multiple of the time that the connection took to open. A tunnel in a session opens at once, but
+/// a TLS handshake across a slow link is worth keeping.
+const CONNECT_TIME_FACTOR: u32 = 100;
 /// A close that directly follows a response reaches the pool within this time.
 const MAX_CLOSE_DELAY: Duration = Duration::from_millis(50);
 /// A new connection counts as queued if it has no response after this time plus twice the usual duration of an exchange.
 const MIN_QUEUE_TIMEOUT: Duration = Duration::from_millis(50);
+/// A response within this time plus twice the usual duration after an eviction shows that the eviction has freed a worker.
+const MAX_ACCEPT_DELAY: Duration = Duration::from_millis(5);
 /// The usual duration of an exchange, until one is measured.
 const INITIAL_EXCHANGE_TIME: Duration = Duration::from_millis(100);
 /// Longer exchanges count as this long, so that a download does not turn off the detection of queued connections.
@@ -63,11 +68,18 @@ pub(crate) enum ReuseScope {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConnectionUse {
     pub(super) opened: Instant,
+    pub(super) connect_time: Duration,
     pub(super) checked_out: Instant,
     /// Whether an exchange came before this one.
     pub(super) is_reused: bool,
     /// Whether servers that otherwise keep their connections often close them after such an exchange.
     pub(super) may_close: bool,
+}
+
+impl ConnectionUse {
+    fn extend(&self, time: Duration) -> Duration {
+        time + CONNECT_TIME_FACTOR * self.connect_time
+    }
 }
 
 pub(super) struct IdleConnection<S> {
@@ -85,11 +97,15 @@ impl<S> IdleConnection<S> {
     }
 
     fn allows_handover(&self, now: Instant) -> bool {
-        now < self.last_use.opened + MAX_HANDOVER_AGE
+        now < self.last_use.opened + self.last_use.extend(MAX_HANDOVER_AGE)
     }
 
     fn shorten_timeout(&mut self, now: Instant) {
-        self.expiry = self.expiry.min(if self.allows_handover(now) { now + SHORT_IDLE_TIMEOUT } else { now });
+        self.expiry = self.expiry.min(if self.allows_handover(now) {
+            now + self.last_use.extend(SHORT_IDLE_TIMEOUT)
+        } else {
+            now
+        });
     }
 }
 
@@ -111,6 +127,8 @@ struct UnansweredConnection {
     queued_from: Instant,
     /// When the next idle connection is closed for it.
     next_eviction: Instant,
+    /// When the last one was, since it counts as queued.
+    last_eviction: Option<Instant>,
 }
 
 /// The pool of one endpoint. `S` is a connection's stream.
@@ -189,14 +207,14 @@ impl<S> PoolState<S> {
             .find(|at| self.idle[*at].owner.is_none_or(|owner| owner.id == client));
         self.evicted.extend(replaced.and_then(|at| self.idle.remove(at)));
         let queued_from = now + self.queue_timeout();
-        // A request that may use any connection found none. Closing the next one for it would repeat that for the next request.
+        // If the pool is empty, do not evict at once for a repeatable request: each later one would then find it empty too.
         let evicts_now = self.saturated_until.is_some()
             && replaced.is_none()
             && (scope != ReuseScope::AnyClient || !self.idle.is_empty());
         let next_eviction = if evicts_now { now } else { queued_from };
         self.opened_count += 1;
         let id = UnansweredId(self.opened_count);
-        self.unanswered.insert(id, UnansweredConnection { queued_from, next_eviction });
+        self.unanswered.insert(id, UnansweredConnection { queued_from, next_eviction, last_eviction: None });
         self.schedule(queued_from);
         if evicts_now {
             self.evict_for_queued(now);
@@ -205,7 +223,13 @@ impl<S> PoolState<S> {
     }
 
     /// Notes the first response byte of a new connection. A listen queue is in order, so all earlier connections have left it too.
-    pub(super) fn on_answered(&mut self, id: UnansweredId) {
+    pub(super) fn on_answered(&mut self, id: UnansweredId, now: Instant) {
+        // A late response alone may be a long poll or a slow query.
+        let last_eviction = self.unanswered.get(&id).and_then(|new| new.last_eviction);
+        if last_eviction.is_some_and(|at| now <= at + MAX_ACCEPT_DELAY + 2 * self.usual_exchange_time()) {
+            self.saturated_until = Some(now + OBSERVATION_TTL);
+            self.schedule(now + OBSERVATION_TTL);
+        }
         while let Some(earlier) = self.unanswered.first_entry().filter(|first| *first.key() <= id) {
             earlier.remove();
         }
@@ -233,7 +257,7 @@ impl<S> PoolState<S> {
             idle.shorten_timeout(now);
         } else if client.is_balanced
             && self.next_rotation.is_none_or(|next| now >= next)
-            && now >= last_use.opened + ROTATION_INTERVAL
+            && now >= last_use.opened + last_use.extend(ROTATION_INTERVAL)
         {
             (self.next_rotation, idle.expiry) = (Some(now + ROTATION_INTERVAL), now);
         }
@@ -287,9 +311,7 @@ impl<S> PoolState<S> {
             KeepAliveSupport::Absent { .. } => self.keep_alive = KeepAliveSupport::Unknown,
             KeepAliveSupport::Unknown | KeepAliveSupport::Confirmed => {}
         }
-        let queued = self.unanswered.values().map(|new| new.queued_from).filter(|from| *from <= now).max();
-        self.saturated_until =
-            self.saturated_until.max(queued.map(|from| from + OBSERVATION_TTL)).filter(|until| *until > now);
+        self.saturated_until.take_if(|until| *until <= now);
         self.evict_for_queued(now);
         // An eviction that is overdue waits for the next idle connection, not for the timer.
         let evictions = self
@@ -310,7 +332,7 @@ impl<S> PoolState<S> {
         for queued in self.unanswered.values_mut().filter(|new| new.next_eviction <= now) {
             let Some(idle) = self.idle.pop_front() else { break };
             self.evicted.push(idle);
-            queued.next_eviction = next;
+            (queued.next_eviction, queued.last_eviction) = (next, (now >= queued.queued_from).then_some(now));
         }
         if self.evicted.len() > evicted_before {
             self.schedule(next);
@@ -318,7 +340,11 @@ impl<S> PoolState<S> {
     }
 
     fn queue_timeout(&self) -> Duration {
-        MIN_QUEUE_TIMEOUT + 2 * self.exchange_time.unwrap_or(INITIAL_EXCHANGE_TIME)
+        MIN_QUEUE_TIMEOUT + 2 * self.usual_exchange_time()
+    }
+
+    fn usual_exchange_time(&self) -> Duration {
+        self.exchange_time.unwrap_or(INITIAL_EXCHANGE_TIME)
     }
 
     fn schedule(&mut self, at: Instant) {
