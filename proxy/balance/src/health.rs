@@ -7,7 +7,6 @@ use crate::outcome::Outcome;
 use crate::pod::PodState;
 use crate::port_stats::{PortStats, Sample};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) type Shared<T> = Arc<Mutex<T>>;
@@ -26,19 +25,22 @@ pub struct PortHealth {
     pub(crate) stats: Mutex<PortStats>,
     pub(crate) pods: Mutex<BTreeMap<u64, Shared<PodState>>>,
     pub(crate) localities: Mutex<BTreeMap<LocalityId, Shared<LocalityState>>>,
-    is_unreachable: AtomicBool,
+    outage: Mutex<Option<Outage>>,
+}
+
+/// A time in which no pod accepts connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Outage {
+    /// When the first client failed to connect.
+    pub began_ms: u64,
+    /// When the last one did.
+    pub last_client_ms: u64,
 }
 
 impl PortHealth {
-    /// Whether no pod accepted a connection when that was last tested.
-    #[must_use]
-    pub fn is_unreachable(&self) -> bool {
-        self.is_unreachable.load(Ordering::Relaxed)
-    }
-
-    /// Records the result of such a test, and returns the previous one.
-    pub fn set_unreachable(&self, is_unreachable: bool) -> bool {
-        self.is_unreachable.swap(is_unreachable, Ordering::Relaxed)
+    /// Locks the record of the current outage.
+    pub fn outage(&self) -> MutexGuard<'_, Option<Outage>> {
+        lock(&self.outage)
     }
 
     /// Whether no balancer has listed a pod.

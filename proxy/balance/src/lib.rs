@@ -16,7 +16,7 @@ mod port_stats;
 pub mod retry;
 
 pub use balancer::{Balancer, PodSpec};
-pub use health::{Attempt, EjectionChanges, PortHealth};
+pub use health::{Attempt, EjectionChanges, Outage, PortHealth};
 pub use picker::PickRequest;
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ use transport::ClientTransport;
 static REFUSALS: Semaphore = Semaphore::const_new(64);
 
 /// What the requests of one client connection share.
+#[derive(Clone)]
 struct HttpClient<'a> {
     context: &'a Arc<ProxyContext>,
     from: SocketAddr,

@@ -1,7 +1,7 @@
 //! Lets a gRPC client see that its service has no server, so that its backoff and wait-for-ready work.
 //!
-//! A gRPC channel is ready while it has a connection that got SETTINGS. So a call that finds no server gets GOAWAY and
-//! `REFUSED_STREAM`, and the client's next connections are closed before their SETTINGS, until a server is back.
+//! A gRPC channel is ready while it has a connection that got SETTINGS. So a call that finds no server gets a
+//! [GOAWAY](super::go_away), and the client's next connections are closed before their SETTINGS, until a server is back.
 
 use crate::codec::detect::HTTP2_PREFACE;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, HEADERS};

@@ -109,7 +109,7 @@ impl OutboundRecorder {
 
     fn on_unresponsive(&mut self, client: &HttpClient<'_>, choice: Option<&UpstreamChoice>) {
         let why = "the application did not answer a client's HTTP/2 keepalive ping";
-        let failure = ConnectFailure::new(CallFailureReason::ApplicationHangs, why);
+        let failure = ConnectFailure::new(CallFailureReason::Broken, why);
         let failure = choice.into_iter().fold(failure, |failure, choice| failure.in_cluster(&choice.cluster));
         client.context.connections.failed(TrafficDirection::Outbound, &client.service, failure);
         if let Some(detail) = &mut self.detail {

@@ -52,7 +52,9 @@ impl fmt::Debug for ClientPools {
 }
 
 impl ClientPools {
-    pub(crate) fn isolated(limits: Limits) -> Self {
+    /// The empty pools of a new client.
+    #[must_use]
+    pub fn isolated(limits: Limits) -> Self {
         ClientPools { pings: Some(Arc::default()), ..Self::shared(limits) }
     }
 

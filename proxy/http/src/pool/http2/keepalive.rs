@@ -79,7 +79,11 @@ impl ClientPings {
 
     /// Records a server's GOAWAY with `too_many_pings`. The client does not see it, so the proxy slows down in its place.
     pub(super) fn record_too_frequent(&self) {
-        self.is_too_frequent.store(true, Relaxed);
+        if !self.is_too_frequent.swap(true, Relaxed) {
+            tracing::warn!(
+                "a gRPC server closed a connection with too_many_pings; raise the client's keepalive time, or permit it at the server"
+            );
+        }
     }
 }
 

@@ -54,6 +54,19 @@ async fn channel_is_not_ready_without_endpoints() {
 }
 
 #[tokio::test]
+async fn outage_is_reported_while_its_client_backs_off() {
+    let mut mesh = TestMesh::to(closed_address()).await;
+    mesh.endpoints.clear();
+    mesh.configure();
+    assert!(!mesh.becomes_ready().await);
+    let connections = &mesh.chain.client.context.connections;
+    connections.take_stats();
+    tokio::time::pause();
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(connections.take_stats().0.len(), 1);
+}
+
+#[tokio::test]
 async fn channel_stays_ready_while_any_backend_has_a_server() {
     let rules = "{backendRefs: [{name: down, port: 80}]}, \
                  {matches: [{path: {value: /other}}], backendRefs: [{name: other, port: 80}]}";
