@@ -73,7 +73,8 @@ def main(source: Path, cache: Path, topology: Topology) -> int:
     directory.chmod(0o755)  # for servers that change their user
     started = time.monotonic()
     failures: list[str] = []
-    for run, through, overrides in [("direct", None, {}), ("mesh", mesh, config.get("expected-in-mesh", {}))]:
+    for run, through in [("direct", None), ("mesh", mesh)]:
+        overrides = config.get("expected-in-mesh", {}) if through else {}
         lab = Lab(source, directory / run, roots, topology, through)
         try:
             results = run_once(lab, config.get("timeout", DEFAULT_TIMEOUT))
