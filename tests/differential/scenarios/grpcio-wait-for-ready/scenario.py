@@ -29,10 +29,11 @@ def run(lab: Lab) -> Results:
                 "fail_fast": status_of(lambda: call(b"order", 20)),
             }
             service.start(pod)
-            return results | {"waiting": count(status_of(future.result) for future in waiting)}
+            return results | {"waiting": count(future.details() or status_of(future.result) for future in waiting)}
 
         before = status_of(lambda: call(b"order", WAIT_TIMEOUT))
         service.stop(pod)
         stopped = call_during_outage()
+        call(b"order", WAIT_TIMEOUT, wait_for_ready=True)
         pod.process.kill()
         return {"before": before, "stopped": stopped, "crashed": call_during_outage()}
