@@ -1,0 +1,9 @@
+vcl 4.1;
+
+backend default {
+  .host = "@BACKEND@";
+}
+
+sub vcl_recv {
+  return (pass);
+}
