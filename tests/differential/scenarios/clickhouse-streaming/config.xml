@@ -1,0 +1,18 @@
+<yandex>
+  <listen_host>@IP@</listen_host>
+  <http_port>@PORT@</http_port>
+  <path>./</path>
+  <logger><console>1</console><level>warning</level></logger>
+  <timezone>UTC</timezone>
+  <mark_cache_size>1000000</mark_cache_size>
+  <profiles><default/></profiles>
+  <quotas><default/></quotas>
+  <users>
+    <default>
+      <password/>
+      <networks><ip>127.0.0.0/8</ip></networks>
+      <profile>default</profile>
+      <quota>default</quota>
+    </default>
+  </users>
+</yandex>
