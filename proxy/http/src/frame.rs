@@ -24,6 +24,9 @@ pub(crate) const END_HEADERS: u8 = 0x4;
 pub(crate) const PADDED: u8 = 0x8;
 pub(crate) const PRIORITY: u8 = 0x20;
 
+/// The debug data of the GOAWAY with which a gRPC server refuses a ping rate.
+pub(crate) const TOO_MANY_PINGS: &str = "too_many_pings";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     pub(crate) length: usize,

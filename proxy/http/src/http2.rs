@@ -26,7 +26,7 @@ use bytes::Bytes;
 use client_stream::ClientStream;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use go_away::{GoAway, GoAwayWriter};
+use go_away::{GoAway, GoAwayReason, GoAwayWriter};
 use held_pings::HeldPings;
 use reachability::Admission;
 use std::future::poll_fn;
@@ -124,6 +124,9 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
                 while let Poll::Ready(Some(())) = exchanges.poll_next_unpin(&mut cx) {}
             }
             let Some(mut cx) = connection_waker.take_wake() else { continue };
+            if client.pools.has_too_many_pings() {
+                client.go_away.send(GoAwayReason::TooManyPings);
+            }
             while let Poll::Ready(accepted) = connection.poll_accept(&mut cx) {
                 let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
                 if client.go_away.is_sent() {

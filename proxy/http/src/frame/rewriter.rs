@@ -14,6 +14,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// A reader yields after this many frames, so that the streams take them. The library ends a connection if too many wait.
+const MAX_FRAMES_PER_TURN: u64 = 2048;
+
 /// What becomes of a head.
 pub(crate) enum FrameEdit {
     Keep,
@@ -47,6 +50,7 @@ pub(crate) struct FrameRewriter {
     passing: usize,
     unfinished: Vec<u8>,
     heads: u64,
+    heads_at_last_yield: u64,
     /// Frames that wait for the end of the current DATA frame.
     inserted: Vec<u8>,
     output: BytesMut,
@@ -108,6 +112,11 @@ impl FrameRewriter {
         if self.output.is_empty() {
             if let Some(error) = self.error {
                 return Poll::Ready(Err(error.into()));
+            }
+            if self.heads >= self.heads_at_last_yield + MAX_FRAMES_PER_TURN {
+                self.heads_at_last_yield = self.heads;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
             if self.backlog.is_empty() {
                 ready!(Pin::new(stream).poll_read(cx, into))?;

@@ -46,6 +46,13 @@ pub(super) enum BodyError {
     OverBudget,
 }
 
+/// Whether any of a body has moved since the last look.
+#[derive(Default)]
+pub(super) struct BodyProgress {
+    pub(super) has_received: bool,
+    pub(super) has_sent: bool,
+}
+
 pub(super) struct BodyForwarder {
     /// Completes if the memory budget ends the stream. Declared first, because it would keep the stream alive.
     budget: Option<BoxFuture<'static, ()>>,
@@ -57,8 +64,7 @@ pub(super) struct BodyForwarder {
     trailers: Option<HeaderMap>,
     /// The gRPC status in the trailers.
     grpc_status: Option<u8>,
-    /// Whether data or trailers have arrived since [`Self::take_has_progress`].
-    has_progress: bool,
+    progress: BodyProgress,
     is_request: bool,
     is_sent: bool,
     sizer: FrameSizer,
@@ -87,7 +93,7 @@ impl BodyForwarder {
             is_received: is_empty,
             trailers: None,
             grpc_status: None,
-            has_progress: false,
+            progress: BodyProgress::default(),
             is_request: false,
             is_sent: is_empty,
             sizer: FrameSizer::new(),
@@ -135,8 +141,8 @@ impl BodyForwarder {
         self.grpc_status
     }
 
-    pub(super) fn take_has_progress(&mut self) -> bool {
-        std::mem::take(&mut self.has_progress)
+    pub(super) fn take_progress(&mut self) -> BodyProgress {
+        std::mem::take(&mut self.progress)
     }
 
     pub(super) fn disable_replay(&mut self) {
@@ -187,7 +193,7 @@ impl BodyForwarder {
             self.grpc_status = self.trailers.as_ref().and_then(grpc_status);
         }
         self.is_received = data.is_none() || self.receive.is_end_stream();
-        self.has_progress = true;
+        self.progress.has_received = true;
         for mirror in &self.mirrors {
             mirror.send_data(data.as_deref().unwrap_or_default());
             if self.is_received {
@@ -281,6 +287,7 @@ impl BodyForwarder {
 
     fn send(&mut self, send: &mut SendStream<Bytes>, data: Bytes) -> Result<(), BodyError> {
         self.replay.take_if(|sent| !sent.try_append(&data));
+        self.progress.has_sent = true;
         let repeated = self.credited.min(data.len());
         self.credited -= repeated;
         if self.credited == 0 && self.messages.release() {

@@ -5,6 +5,7 @@ mod response;
 use super::ClientConnection;
 use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
 use super::edit::{RequestView, check_host, edit_request};
+use super::go_away::GoAwayReason;
 use super::grpc_retry;
 use super::reachability::has_channel_state;
 use crate::attempt::is_cancellation;
@@ -129,9 +130,9 @@ pub(super) fn forward<'a, D: Dispatch>(
         let forwarded = poll_fn(|cx| exchange.poll_response(open, cx)).await;
         let abort = exchange.end_response(open, forwarded);
         // Box the future, so that the requests that do not need it stay small.
-        let Some(aborting) =
-            abort.and_then(|abort| Some(Box::pin(response.take()?.abort(abort, &mut exchange.dispatch))))
-        else {
+        let Some(aborting) = abort.and_then(|abort| {
+            Some(Box::pin(response.take()?.abort(abort, &client.pools, &mut exchange.dispatch)))
+        }) else {
             return;
         };
         aborting.await;
@@ -321,7 +322,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Tells the client that the request was not processed, because the connection to its server has ended.
     fn refuse(&mut self) {
         if self.is_repeated_by_client() {
-            self.client.go_away.send();
+            self.client.go_away.send(GoAwayReason::ServerGone);
         }
         self.respond.send_reset(Reason::REFUSED_STREAM);
     }

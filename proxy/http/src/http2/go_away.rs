@@ -5,8 +5,9 @@
 //!
 //! Invariant: once the last stream is chosen, no higher one is delivered.
 
-use crate::frame::{self, GOAWAY};
+use crate::frame::{self, GOAWAY, TOO_MANY_PINGS};
 use bytes::{Buf, Bytes};
+use h2::Reason;
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,11 +18,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// How many unprocessed streams are remembered. Older ones count as processed.
 const MAX_UNPROCESSED_STREAMS: usize = 1024;
 
+pub(super) enum GoAwayReason {
+    ServerGone,
+    /// A gRPC client then doubles its keepalive time.
+    TooManyPings,
+}
+
 /// Which streams of a client connection were delivered.
 #[derive(Default)]
 pub(super) struct GoAway {
     deliveries: Mutex<Deliveries>,
-    last_stream: OnceLock<u32>,
+    last_stream: OnceLock<(u32, GoAwayReason)>,
 }
 
 #[derive(Default)]
@@ -46,7 +53,7 @@ impl GoAway {
         let mut deliveries = self.deliveries();
         deliveries.highest = deliveries.highest.max(stream);
         deliveries.unprocessed.remove(&stream);
-        self.last_stream.get().is_none_or(|last| stream <= *last)
+        self.last_stream.get().is_none_or(|(last, _)| stream <= *last)
     }
 
     pub(super) fn record_unprocessed(&self, stream: u32) {
@@ -58,10 +65,11 @@ impl GoAway {
     }
 
     /// Sends the frame with the library's next write. The client closes the connection after its remaining streams.
-    pub(super) fn send(&self) {
+    pub(super) fn send(&self, reason: GoAwayReason) {
         let Deliveries { highest, unprocessed } = &*self.deliveries();
         let mut streams = (1..=*highest).rev().step_by(2);
-        self.last_stream.get_or_init(|| streams.find(|stream| !unprocessed.contains(stream)).unwrap_or(0));
+        self.last_stream
+            .get_or_init(|| (streams.find(|stream| !unprocessed.contains(stream)).unwrap_or(0), reason));
     }
 }
 
@@ -82,9 +90,15 @@ impl<'a, S: AsyncWrite + Unpin> GoAwayWriter<'a, S> {
     /// Ready when no GOAWAY has to be written now.
     fn poll_insert(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.is_between_frames
-            && let Some(last) = self.go_away.and_then(|go_away| go_away.last_stream.get())
+            && let Some((last, reason)) = self.go_away.and_then(|go_away| go_away.last_stream.get())
         {
-            self.unwritten = frame::encode(GOAWAY, 0, 0, &[last.to_be_bytes(), [0; 4]].concat()).into();
+            let (code, debug_data) = match reason {
+                GoAwayReason::ServerGone => (Reason::NO_ERROR, ""),
+                GoAwayReason::TooManyPings => (Reason::ENHANCE_YOUR_CALM, TOO_MANY_PINGS),
+            };
+            let payload =
+                [&last.to_be_bytes(), &u32::from(code).to_be_bytes(), debug_data.as_bytes()].concat();
+            self.unwritten = frame::encode(GOAWAY, 0, 0, &payload).into();
             self.go_away = None;
         }
         while !self.unwritten.is_empty() {

@@ -17,9 +17,9 @@ pub(super) fn repaired<R: RepairRules>(mut bytes: &[u8], read_size: usize) -> Ve
     loop {
         let mut into = ReadBuf::new(&mut buffer);
         match frames.poll_read(&mut bytes, &mut cx, &mut into, |header, head| blocks.edit(header, head)) {
-            Poll::Ready(Ok(false)) => {}
+            Poll::Ready(Ok(false)) | Poll::Pending => {}
             Poll::Ready(Ok(true)) if !into.filled().is_empty() => output.extend_from_slice(into.filled()),
-            _ => return output,
+            Poll::Ready(_) => return output,
         }
     }
 }

@@ -59,6 +59,18 @@ async fn unprocessed_call_that_is_too_large_to_repeat_is_above_the_last_stream_o
     assert_eq!(client.next(DATA).await.1, b"ok");
 }
 
+#[tokio::test(start_paused = true)]
+async fn burst_of_tiny_frames_does_not_end_the_connection() {
+    let (mut client, mut server) = open_response(0).await;
+    client.head().await;
+    server.stream.write_all(&frame::encode(DATA, 0, 1, b"a").repeat(70_000)).await.unwrap();
+    server.send_head(END_STREAM, 1, "grpc-status=0").await;
+    settle().await;
+    client.grant(1, 1 << 20).await;
+    client.data_lengths(70_000).await;
+    assert_eq!(client.head().await, "grpc-status=0");
+}
+
 /// .NET reads a response only after its upload has ended.
 #[tokio::test(start_paused = true)]
 async fn refused_upload_goes_on_while_the_response_is_unread() {

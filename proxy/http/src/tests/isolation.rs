@@ -115,7 +115,7 @@ impl RawPeer {
 /// A client with one open response from each of two servers.
 async fn two_watches() -> (Service, RawPeer, [RawPeer; 2]) {
     let (service, mut apps) = Service::new(2, 2);
-    let mut client = RawPeer::client(service.accept(), 1 << 20).await;
+    let mut client = RawPeer::client(service.accept(), 16 * 1024).await;
     let mut open = async |pod: usize, stream| {
         client.send_head(END_STREAM, stream, ":method=POST|:scheme=http|:authority=a|:path=/").await;
         let mut server = RawPeer::server(&mut apps[pod], 1 << 20).await;
@@ -192,6 +192,24 @@ async fn frozen_server_without_streams_delays_no_ping() {
     assert_eq!((healthy.pong().await, client.take(PING).await.len()), (1, 1));
 }
 
+/// grpc-go pings after data, to size its windows.
+#[tokio::test(start_paused = true)]
+async fn servers_do_not_get_the_pings_that_follow_buffered_data() {
+    let (_service, mut client, [mut fast, mut quiet]) = two_watches().await;
+    for _ in 0..12 {
+        fast.send(DATA, 0, 1, &[7; 16 * KIB]).await;
+    }
+    let mut pings = 0;
+    for _ in 0..10 {
+        sleep(KEEPALIVE_TIME).await;
+        client.grant(1, 16 * 1024).await;
+        assert!(!client.take(DATA).await.is_empty());
+        client.ping_after(Duration::ZERO).await;
+        pings += fast.pong().await + quiet.pong().await;
+    }
+    assert_eq!(pings, 2);
+}
+
 /// Directly, the data between the pings would make the server accept all of them.
 #[tokio::test(start_paused = true)]
 async fn quiet_server_does_not_get_the_pings_that_follow_the_data_of_another() {
@@ -210,10 +228,11 @@ async fn quiet_server_does_not_get_the_pings_that_follow_the_data_of_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_many_pings_slows_them_to_the_default_interval_of_grpc() {
+async fn too_many_pings_reaches_the_client_and_spares_the_other_servers() {
     let (_service, mut client, [mut other, mut complaining]) = two_watches().await;
     complaining.send(GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\x0btoo_many_pings").await;
     drop(complaining);
+    assert_eq!(client.take(GOAWAY).await, [b"\0\0\0\x03\0\0\0\x0btoo_many_pings"]);
     let mut pings = 0;
     for _ in 0..40 {
         client.ping_after(KEEPALIVE_TIME).await;

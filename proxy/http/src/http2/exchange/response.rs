@@ -10,6 +10,7 @@ use crate::event::RequestEvent;
 use crate::filter::RequestFilter;
 use crate::http2::body::{BodyError, BodyForwarder, grpc_status};
 use crate::plan::{edit_header_map, edit_response_header_map};
+use crate::pool::http2::ClientPools;
 use crate::repair::carrier;
 use crate::selector::EndpointSelector;
 use crate::steps::{or_timeout, report};
@@ -54,7 +55,7 @@ impl AsRef<[u8]> for LastData {
 
 impl OpenResponse {
     /// Cancels the stream to the application, and sends the rest of the response as the client reads it.
-    pub(super) async fn abort(self, abort: Abort, dispatch: &mut impl Dispatch) {
+    pub(super) async fn abort(self, abort: Abort, pools: &ClientPools, dispatch: &mut impl Dispatch) {
         let OpenResponse { mut body, mut send, mut upstream } = self;
         upstream.send.send_reset(Reason::CANCEL);
         drop(upstream);
@@ -64,7 +65,11 @@ impl OpenResponse {
                 body.end_with(error.to_grpc_trailers());
                 // A client that does not read must not keep a request in flight after its timeout.
                 let limit = if error.kind == ProxyErrorKind::Timeout { RESET_DELAY } else { Duration::MAX };
-                match timeout(limit, poll_fn(move |cx| body.poll(sending, dispatch, cx))).await {
+                let rest = poll_fn(move |cx| {
+                    pools.record_data_to_client();
+                    body.poll(sending, dispatch, cx)
+                });
+                match timeout(limit, rest).await {
                     Ok(Err(BodyError::OverBudget)) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
                     Ok(_) => {}
                     Err(_) => send.send_reset(Reason::CANCEL),
@@ -130,7 +135,11 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         };
         let is_complete =
             body.is_sent() || body.poll(send, &self.dispatch, cx).map_err(response_error)?.is_ready();
-        if body.take_has_progress() {
+        let progress = body.take_progress();
+        if progress.has_sent {
+            self.client.pools.record_data_to_client();
+        }
+        if progress.has_received {
             upstream.permit.record_response();
         }
         // If the client is still sending at the end, dropping the stream resets it with NO_ERROR, after the response.

@@ -169,6 +169,16 @@ impl ClientPools {
         connections.any(|connection| connection.active_pinger().is_some_and(Pinger::is_unresponsive))
     }
 
+    /// Records that the client gets response data. Its server may have sent that long ago.
+    pub(crate) fn record_data_to_client(&self) {
+        self.pings.iter().for_each(|pings| pings.end_run());
+    }
+
+    /// Whether a server has closed a connection because of the client's pings.
+    pub(crate) fn has_too_many_pings(&self) -> bool {
+        self.pings.as_ref().is_some_and(|pings| pings.is_too_frequent())
+    }
+
     /// Passes a ping of the client to the servers at which it has open streams.
     pub(crate) fn forward_ping(&self) -> PendingPongs {
         let pools = lock(&self.pools);

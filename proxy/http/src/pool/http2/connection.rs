@@ -3,6 +3,7 @@
 use super::CheckoutError;
 use super::keepalive::{ClientPings, Pinger};
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::frame::TOO_MANY_PINGS;
 use crate::limits::Limits;
 use crate::read::discard_to_end;
 use crate::repair::app_stream::RepairingStream;
@@ -164,7 +165,7 @@ impl ConnectionDriver {
                 let _ = timeout(CHECK_INTERVAL, discard_to_end(&mut stream)).await;
             }
             // The library shows the debug data of a GOAWAY only in its message.
-            (Err(error), Some(pings)) if error.to_string().contains("too_many_pings") => {
+            (Err(error), Some(pings)) if error.to_string().contains(TOO_MANY_PINGS) => {
                 pings.record_too_frequent();
             }
             // The streams of a connection that fails report the error themselves.

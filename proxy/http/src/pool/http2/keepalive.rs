@@ -72,12 +72,20 @@ impl ClientPings {
     pub(super) fn forward(&self, connections: impl Iterator<Item = Arc<Http2Connection>>) -> PendingPongs {
         let current = self.run.fetch_add(1, Relaxed).saturating_add(1);
         let longest = self.longest_run.fetch_max(current, Relaxed).max(current);
-        let runs = (!self.is_too_frequent.load(Relaxed)).then_some(PingRuns { current, longest });
+        let runs = (!self.is_too_frequent()).then_some(PingRuns { current, longest });
         let pinged = connections.filter(|to| to.active_pinger().is_some_and(|pinger| pinger.ping(runs)));
         PendingPongs(pinged.map(|connection| Arc::downgrade(&connection)).collect())
     }
 
-    /// Records a server's GOAWAY with `too_many_pings`. The client does not see it, so the proxy slows down in its place.
+    pub(super) fn end_run(&self) {
+        self.run.store(0, Relaxed);
+    }
+
+    pub(super) fn is_too_frequent(&self) -> bool {
+        self.is_too_frequent.load(Relaxed)
+    }
+
+    /// Records a server's GOAWAY with `too_many_pings`. The other servers then get fewer pings.
     pub(super) fn record_too_frequent(&self) {
         if !self.is_too_frequent.swap(true, Relaxed) {
             tracing::warn!(
@@ -131,7 +139,7 @@ impl Pinger {
     pub(super) fn record_response(&self) {
         let history = &mut lock(&self.state).history;
         (history.last_response, history.run) = (Some(Instant::now()), 0);
-        self.client.run.store(0, Relaxed);
+        self.client.end_run();
     }
 
     /// Records that the connection's last stream has ended, so that the client no longer depends on its pong.
