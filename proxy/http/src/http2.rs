@@ -4,6 +4,7 @@
 //! the last stream of its GOAWAY, reached no application.
 
 mod body;
+mod client_pools;
 mod client_stream;
 mod edit;
 mod exchange;
@@ -36,7 +37,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use wake::PartWaker;
 
-pub use crate::pool::http2::{ClientPools, IsolationPermit};
+pub use crate::pool::http2::IsolationPermit;
+pub use client_pools::ClientPools;
 pub use client_stream::accept_any_authority;
 pub(crate) use mirror::forward_mirror;
 pub use reachability::Reachability;

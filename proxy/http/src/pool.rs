@@ -14,7 +14,7 @@ pub(crate) mod http2;
 #[derive(Default)]
 pub struct ConnectionPool {
     http1: Http1Pool,
-    http2: Arc<Http2Pool>,
+    pub(crate) http2: Arc<Http2Pool>,
 }
 
 impl fmt::Debug for ConnectionPool {

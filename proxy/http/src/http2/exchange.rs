@@ -4,6 +4,7 @@ mod response;
 
 use super::ClientConnection;
 use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
+use super::client_pools::PendingCheckout;
 use super::edit::{RequestView, check_host, edit_request};
 use super::go_away::GoAwayReason;
 use super::grpc_retry;
@@ -15,7 +16,7 @@ use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
 use crate::plan::{LazyPlan, LocalResponse, edit_response_header_map};
-use crate::pool::http2::{CheckoutError, PendingCheckout, StreamPermit};
+use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::repair::carrier;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};

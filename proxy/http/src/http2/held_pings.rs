@@ -1,8 +1,9 @@
 //! Delays the acknowledgement of a client's ping until the servers have acknowledged theirs. The client's own keepalive
 //! timeout then decides whether a server is frozen.
 
+use super::ClientPools;
 use super::client_stream::PingGate;
-use crate::pool::http2::{ClientPools, PendingPongs};
+use crate::pool::http2::PendingPongs;
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 

@@ -1,5 +1,6 @@
 //! Sends the copy of an HTTP/2 request to a mirror, in one attempt, and discards the response.
 
+use super::ClientPools;
 use super::body::{BodyError, grpc_status, sidecar_error};
 use super::exchange::report_broken;
 use super::frame_size::FrameSizer;
@@ -7,7 +8,7 @@ use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
-use crate::pool::http2::{CheckoutError, ClientPools};
+use crate::pool::http2::CheckoutError;
 use crate::steps::{self, report};
 use bytes::Bytes;
 use h2::SendStream;

@@ -3,9 +3,9 @@
 //! A gRPC channel is ready while it has a connection that got SETTINGS. So a call that finds no server gets a
 //! [GOAWAY](super::go_away), and the client's next connections are closed before their SETTINGS, until a server is back.
 
+use super::ClientPools;
 use crate::codec::detect::HTTP2_PREFACE;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, HEADERS};
-use crate::pool::http2::ClientPools;
 use crate::read::poll_append;
 use futures::future::BoxFuture;
 use http::HeaderMap;

@@ -2,7 +2,6 @@
 //!
 //! Dropping the pool closes each connection after its last stream.
 
-mod client;
 mod connection;
 mod keepalive;
 
@@ -13,14 +12,11 @@ use crate::stream::ConnectFuture;
 use connection::Http2Connection;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use keepalive::ClientPings;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::SemaphorePermit;
 
-pub use client::ClientPools;
-pub(crate) use client::PendingCheckout;
 pub(crate) use connection::StreamPermit;
-pub(crate) use keepalive::PendingPongs;
+pub(crate) use keepalive::{ClientPings, PendingPongs, Pinger};
 
 /// Why no HTTP/2 stream is available.
 #[derive(Debug, Clone)]
@@ -47,23 +43,23 @@ impl From<SemaphorePermit<'static>> for IsolationPermit {
 pub(crate) type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Http2Connection>, CheckoutError>>>;
 
 /// What a pool has for a request.
-enum Checkout {
+pub(crate) enum Checkout {
     Stream(StreamPermit),
     Pending(PendingConnection),
 }
 
 /// What it takes to open a connection.
-struct NewConnection {
-    connect: ConnectFuture,
-    limits: Limits,
+pub(crate) struct NewConnection {
+    pub(crate) connect: ConnectFuture,
+    pub(crate) limits: Limits,
     /// The endpoint's pool, which lives as long as the connection.
-    endpoint: Arc<ConnectionPool>,
+    pub(crate) endpoint: Arc<ConnectionPool>,
     /// For an isolated connection: its permit, and the pings of its client.
-    owner: Option<(IsolationPermit, Arc<ClientPings>)>,
+    pub(crate) owner: Option<(IsolationPermit, Arc<ClientPings>)>,
 }
 
 #[derive(Default)]
-pub(super) struct Http2Pool(Mutex<PoolState>);
+pub(crate) struct Http2Pool(Mutex<PoolState>);
 
 #[derive(Default)]
 struct PoolState {
@@ -75,14 +71,17 @@ struct PoolState {
     pending: Option<PendingConnection>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Ignore poisoning: no update under these locks can be left half done.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Http2Pool {
     /// Reserves a stream, or opens a connection if all are full; `None` if `new` allows none.
-    fn checkout(self: &Arc<Self>, new: impl FnOnce() -> Option<NewConnection>) -> Option<Checkout> {
+    pub(crate) fn checkout(
+        self: &Arc<Self>,
+        new: impl FnOnce() -> Option<NewConnection>,
+    ) -> Option<Checkout> {
         let mut state = lock(&self.0);
         let reuse =
             |connection: &Arc<Http2Connection>| connection.reserve(true).filter(|_| connection.is_reusable());
@@ -96,11 +95,11 @@ impl Http2Pool {
         state.pending.clone().map(Checkout::Pending)
     }
 
-    fn connections(&self) -> Vec<Arc<Http2Connection>> {
+    pub(crate) fn connections(&self) -> Vec<Arc<Http2Connection>> {
         lock(&self.0).all.iter().filter_map(Weak::upgrade).collect()
     }
 
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         let state = lock(&self.0);
         state.pending.is_none() && state.all.iter().all(|connection| connection.strong_count() == 0)
     }

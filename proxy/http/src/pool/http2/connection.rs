@@ -192,12 +192,12 @@ impl Http2Connection {
     }
 
     /// The pinger of an isolated connection with open streams.
-    pub(super) fn active_pinger(&self) -> Option<&Pinger> {
+    pub(crate) fn active_pinger(&self) -> Option<&Pinger> {
         self.pinger.as_ref().filter(|_| self.streams.load(Ordering::Relaxed) > 0)
     }
 
     /// Reserves a stream; `None` if the connection is full.
-    pub(super) fn reserve(self: &Arc<Self>, is_reused: bool) -> Option<StreamPermit> {
+    pub(crate) fn reserve(self: &Arc<Self>, is_reused: bool) -> Option<StreamPermit> {
         let add = |streams| (streams < self.max_streams).then_some(streams + 1);
         self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         self.was_used.store(true, Ordering::Relaxed);

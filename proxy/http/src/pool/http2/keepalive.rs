@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A server that has sent response data within this time is alive. That spares it the pings for window sizing (BDP).
-const RECENT_RESPONSE: Duration = Duration::from_millis(500);
+const RECENT_RESPONSE_PERIOD: Duration = Duration::from_millis(500);
 /// How many pings in a row a gRPC server accepts at any rate.
 const TOLERATED_PINGS: u32 = 3;
 /// The interval at which a gRPC server with default settings accepts any number of pings, with a margin.
 const TOLERATED_INTERVAL: Duration = Duration::from_secs(310);
 /// A server whose pong takes this long, plus four round trips, counts as unresponsive if the client then gives up.
-const LATE_PONG: Duration = Duration::from_millis(500);
+const PONG_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The client's pings in a row, with no response data from any server between them.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +42,7 @@ struct ServerHistory {
 /// Whether a server gets the client's ping. It never gets a longer run than a single server would have got from that client,
 /// unless the client's runs show that its rate is allowed. `runs` is `None` once a server has complained.
 fn should_ping(runs: Option<PingRuns>, server: &ServerHistory, now: Instant) -> bool {
-    if server.last_response.is_some_and(|at| now < at + RECENT_RESPONSE) {
+    if server.last_response.is_some_and(|at| now < at + RECENT_RESPONSE_PERIOD) {
         return false;
     }
     let is_as_direct =
@@ -54,7 +54,7 @@ fn should_ping(runs: Option<PingRuns>, server: &ServerHistory, now: Instant) -> 
 
 /// The pings of one client connection.
 #[derive(Default)]
-pub(super) struct ClientPings {
+pub(crate) struct ClientPings {
     run: AtomicU32,
     longest_run: AtomicU32,
     is_too_frequent: AtomicBool,
@@ -69,7 +69,7 @@ impl Wake for ClientPings {
 }
 
 impl ClientPings {
-    pub(super) fn forward(&self, connections: impl Iterator<Item = Arc<Http2Connection>>) -> PendingPongs {
+    pub(crate) fn forward(&self, connections: impl Iterator<Item = Arc<Http2Connection>>) -> PendingPongs {
         let current = self.run.fetch_add(1, Relaxed).saturating_add(1);
         let longest = self.longest_run.fetch_max(current, Relaxed).max(current);
         let runs = (!self.is_too_frequent()).then_some(PingRuns { current, longest });
@@ -77,11 +77,11 @@ impl ClientPings {
         PendingPongs(pinged.map(|connection| Arc::downgrade(&connection)).collect())
     }
 
-    pub(super) fn end_run(&self) {
+    pub(crate) fn end_run(&self) {
         self.run.store(0, Relaxed);
     }
 
-    pub(super) fn is_too_frequent(&self) -> bool {
+    pub(crate) fn is_too_frequent(&self) -> bool {
         self.is_too_frequent.load(Relaxed)
     }
 
@@ -96,7 +96,7 @@ impl ClientPings {
 }
 
 /// The pings on one isolated upstream connection.
-pub(super) struct Pinger {
+pub(crate) struct Pinger {
     client: Arc<ClientPings>,
     round_trip: Duration,
     state: Mutex<PingerState>,
@@ -150,11 +150,11 @@ impl Pinger {
     }
 
     /// Whether the server has sent nothing since a ping, and its pong is late.
-    pub(super) fn is_unresponsive(&self) -> bool {
+    pub(crate) fn is_unresponsive(&self) -> bool {
         let PingerState { history, owes_pong, .. } = *self.current_state();
         owes_pong
             && history.run > 0
-            && history.last_ping.is_some_and(|at| at.elapsed() >= LATE_PONG + 4 * self.round_trip)
+            && history.last_ping.is_some_and(|at| at.elapsed() >= PONG_TIMEOUT + 4 * self.round_trip)
     }
 }
 

@@ -3,14 +3,14 @@
 //! Servers have limits for each connection: on running streams, unread data, resets and pings. So a client has its own
 //! connections to each endpoint, which close when it leaves. It uses shared ones only if it gets no [`IsolationPermit`].
 
-use super::keepalive::{ClientPings, PendingPongs, Pinger};
-use super::{
-    Checkout, CheckoutError, Http2Pool, IsolationPermit, NewConnection, PendingConnection, StreamPermit, lock,
-};
 use crate::error::ProxyError;
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::limits::Limits;
 use crate::pool::ConnectionPool;
+use crate::pool::http2::{
+    Checkout, CheckoutError, ClientPings, Http2Pool, IsolationPermit, NewConnection, PendingConnection,
+    PendingPongs, Pinger, StreamPermit, lock,
+};
 use crate::selector::EndpointSelector;
 use futures::FutureExt;
 use std::fmt;
