@@ -2,12 +2,20 @@
 //!
 //! An [`AccessTable`] holds the policies of one pod, and decides about its connections and requests.
 
+mod authorizer;
+mod denial;
 mod overlap;
 mod path;
+mod request;
 mod rule;
 mod table;
+mod token;
 
+pub use authorizer::{Authorizer, AuthorizerProtocol, is_authorizer_header};
+pub use denial::{Denial, DenialCause};
 pub use overlap::RuleOverlap;
 pub use path::{PathPattern, PathPatternError, RequestPath};
-pub use rule::{AccessRule, CallerIdentity, is_method, matches_foreign_identity};
-pub use table::{AccessDecision, AccessPolicy, AccessTable, PolicyMode, RequestRules};
+pub use request::{AuthorizerCall, RequestDecision, RequestRules};
+pub use rule::{AccessRule, CallerIdentity, RuleAction, is_method, matches_foreign_identity};
+pub use table::{AccessDecision, AccessPolicy, AccessTable, PolicyMode};
+pub use token::{Claims, TokenError, TokenRule};

@@ -1,21 +1,22 @@
-//! Finds a rule that admits a caller for all requests, although another rule limits that caller to some methods or paths.
+//! Finds a rule that admits a caller for all requests, although another rule limits that caller to some methods or paths. It also
+//! finds a rule that admits, without a token or an authorizer, all the requests for which another rule requires one.
 //! Rules combine by OR, so the limit then has no effect for that caller.
 
 use super::path::PathPattern;
-use super::rule::{AccessRule, matches_identity};
+use super::rule::{AccessRule, matches_identity, namespace_of};
 use super::table::AccessPolicy;
 
 /// The most pairs of list items that one search compares. The agent holds a lock meanwhile, and tenants write the lists.
 const MAX_COMPARISONS: usize = 1 << 18;
 
-/// Whether a broader rule overlaps a policy's rules with methods or paths.
+/// Whether a broader rule overlaps a policy's `http` rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuleOverlap {
     /// No rule does.
     None,
     /// A broader rule may match a caller of the narrower one, on one of its ports.
     Found {
-        /// The index of the rule with methods or paths.
+        /// The index of the `http` rule.
         rule: usize,
         /// The policy of the broader rule, as `namespace/name`.
         other_policy: String,
@@ -33,15 +34,17 @@ impl AccessPolicy {
     pub fn overlap<'a>(&self, others: impl IntoIterator<Item = &'a AccessPolicy>) -> RuleOverlap {
         let mut comparisons = 0;
         for other in others.into_iter().filter(|other| other.mode == self.mode) {
-            for (other_rule, broad) in other.rules.iter().enumerate().filter(|(_, r)| r.allows_all_requests())
-            {
-                for (rule, narrow) in self.rules.iter().enumerate().filter(|(_, r)| !r.allows_all_requests())
-                {
-                    comparisons += narrow.item_count() * broad.item_count();
+            for (other_rule, broad) in other.allow_rules().filter(|(_, rule)| !rule.checks_credentials()) {
+                let may_be_shadowed = |rule: &AccessRule| {
+                    rule.checks_credentials() || broad.allows_all_requests() && !rule.allows_all_requests()
+                };
+                for (rule, narrow) in self.allow_rules().filter(|(_, rule)| may_be_shadowed(rule)) {
+                    comparisons +=
+                        narrow.item_count() * broad.item_count() + narrow.paths.len() * broad.paths.len();
                     if comparisons > MAX_COMPARISONS {
                         return RuleOverlap::Unknown;
                     }
-                    if narrow.shares_caller_and_port(broad) {
+                    if broad.covers_requests(narrow) && narrow.shares_caller_and_port(broad) {
                         return RuleOverlap::Found { rule, other_policy: other.name.clone(), other_rule };
                     }
                 }
@@ -54,6 +57,13 @@ impl AccessPolicy {
 impl AccessRule {
     fn allows_all_requests(&self) -> bool {
         self.methods.is_empty() && (self.paths.is_empty() || self.paths.iter().any(PathPattern::matches_all))
+    }
+
+    /// Whether this rule matches every method and path of `other`.
+    fn covers_requests(&self, other: &AccessRule) -> bool {
+        covers(&self.methods, &other.methods, String::eq)
+            && (self.paths.iter().any(PathPattern::matches_all)
+                || covers(&self.paths, &other.paths, PathPattern::covers))
     }
 
     fn item_count(&self) -> usize {
@@ -84,15 +94,15 @@ impl AccessRule {
     }
 }
 
+/// Whether one list of a rule matches every value of another. An empty list matches all.
+fn covers<T>(wide: &[T], narrow: &[T], item_covers: impl Fn(&T, &T) -> bool) -> bool {
+    wide.is_empty()
+        || !narrow.is_empty() && narrow.iter().all(|item| wide.iter().any(|own| item_covers(own, item)))
+}
+
 /// Whether two lists of a rule match a common value. An empty list matches all.
 fn intersect<T: PartialEq>(one: &[T], other: &[T]) -> bool {
     one.is_empty() || other.is_empty() || one.iter().any(|item| other.contains(item))
-}
-
-/// The namespace that an identity pattern spells out.
-fn namespace_of(pattern: &str) -> Option<&str> {
-    let (namespace, _) = pattern.split_once("/ns/")?.1.split_once('/')?;
-    (!namespace.contains('*')).then_some(namespace)
 }
 
 /// Whether some identity matches both patterns.

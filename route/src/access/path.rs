@@ -18,6 +18,36 @@ pub struct PathPattern {
     /// The pattern without its `*`.
     literal: String,
     is_prefix: bool,
+    pub(super) names: NameMask,
+}
+
+/// A Bloom filter of a path's segment names. A path can match a pattern only if it has all the pattern's names, so one comparison
+/// rules out most of a long list of rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct NameMask(u64);
+
+impl NameMask {
+    fn of(decoded: &[u8]) -> Self {
+        let bits = |segment: &[u8]| {
+            let hash = name_bytes(segment).fold(0_u64, |hash, byte| {
+                (hash.rotate_left(5) ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            });
+            if hash == 0 {
+                0
+            } else {
+                (1 << (hash >> 58)) | (1 << ((hash >> 52) & 63)) | (1 << ((hash >> 46) & 63))
+            }
+        };
+        NameMask(segments(decoded).fold(0, |mask, segment| mask | bits(segment)))
+    }
+
+    pub(super) fn contains(self, other: NameMask) -> bool {
+        self.intersection(other) == other
+    }
+
+    pub(super) fn intersection(self, other: NameMask) -> NameMask {
+        NameMask(self.0 & other.0)
+    }
 }
 
 /// Why a text is not a path pattern.
@@ -57,20 +87,29 @@ impl PathPattern {
             None if segments.split_terminator('/').any(|segment| segment.bytes().all(|b| b == b'.')) => {
                 Err(PathPatternError::Segment)
             }
-            None => Ok(PathPattern { literal: literal.to_owned(), is_prefix }),
+            None => Ok(PathPattern {
+                literal: literal.to_owned(),
+                is_prefix,
+                names: NameMask::of(literal.as_bytes()),
+            }),
         }
     }
 
     /// The pattern `/*`.
     #[must_use]
     pub fn all() -> Self {
-        PathPattern { literal: "/".to_owned(), is_prefix: true }
+        PathPattern { literal: "/".to_owned(), is_prefix: true, names: NameMask::default() }
     }
 
     /// Whether the pattern is `/*`.
     #[must_use]
     pub fn matches_all(&self) -> bool {
         self.is_prefix && self.literal == "/"
+    }
+
+    /// Whether this pattern matches every path that `other` matches.
+    pub(super) fn covers(&self, other: &PathPattern) -> bool {
+        self == other || self.is_prefix && other.literal.starts_with(&self.literal)
     }
 
     /// Whether every reading of the path matches: its bytes equal the pattern, or they begin with its prefix and no reading has
@@ -88,13 +127,16 @@ impl PathPattern {
     /// Whether some reading of the path may match, also in another case. `/admin/*` covers `/admin` too.
     #[must_use]
     pub fn may_match(&self, path: &RequestPath<'_>) -> bool {
-        let names = segments(self.literal.as_bytes()).map(segment_name);
-        let mut wanted = names.filter(|name| !name.is_empty()).peekable();
+        if !path.names.contains(self.names) {
+            return false;
+        }
+        let has_name = |segment: &[u8]| name_bytes(segment).next().is_some();
+        let mut wanted = segments(self.literal.as_bytes()).filter(|own| has_name(own)).peekable();
         // A `..` may remove any segment, and a delimiter any later one.
-        let mut may_be_removed = path.may_traverse;
-        for segment in segments(&decode_fully(path.bytes)) {
-            let name = segment_name(segment);
-            if !name.is_empty() && wanted.next_if_eq(&name).is_none() && !may_be_removed {
+        let mut may_be_removed = path.may_traverse || path.may_have_authority();
+        for segment in segments(&path.decoded) {
+            let is_same = |own: &&[u8]| name_bytes(own).eq(name_bytes(segment));
+            if has_name(segment) && wanted.next_if(is_same).is_none() && !may_be_removed {
                 return self.is_prefix && wanted.peek().is_none();
             }
             may_be_removed |= segment.iter().any(is_delimiter);
@@ -110,9 +152,11 @@ impl fmt::Display for PathPattern {
 }
 
 /// A request's path, prepared for matching against any number of patterns.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct RequestPath<'a> {
     bytes: &'a [u8],
+    decoded: Cow<'a, [u8]>,
+    pub(super) names: NameMask,
     /// Whether some reading has a `..` segment.
     may_traverse: bool,
 }
@@ -121,8 +165,15 @@ impl<'a> RequestPath<'a> {
     /// Inspects a path as the client wrote it, without the query. The cost is linear.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
-        let may_traverse = segments(&decode_fully(bytes)).any(is_parent_segment);
-        RequestPath { bytes, may_traverse }
+        let decoded = decode_fully(bytes);
+        let may_traverse = segments(&decoded).any(is_parent_segment);
+        RequestPath { bytes, names: NameMask::of(&decoded), decoded, may_traverse }
+    }
+
+    /// Whether a URL parser may read the first segments as a scheme or a host, as in `//host/admin`.
+    fn may_have_authority(&self) -> bool {
+        let mut visible = self.decoded.iter().filter(|byte| **byte > b' ');
+        visible.next() != Some(&b'/') || matches!(visible.next(), Some(b'/' | b'\\'))
     }
 }
 
@@ -136,12 +187,12 @@ fn is_delimiter(byte: &u8) -> bool {
 }
 
 /// A decoded segment without what some servers ignore: parameters, blanks, trailing dots and case.
-fn segment_name(segment: &[u8]) -> Vec<u8> {
+fn name_bytes(segment: &[u8]) -> impl Iterator<Item = u8> {
     let is_blank = |byte: &u8| matches!(byte, 0..=b' ' | b'+');
-    let bytes = segment.iter().skip_while(|byte| is_blank(byte)).take_while(|byte| !is_delimiter(byte));
-    let mut name: Vec<u8> = bytes.filter(|byte| !is_blank(byte)).map(u8::to_ascii_lowercase).collect();
-    while name.pop_if(|byte| *byte == b'.').is_some() {}
-    name
+    let name = &segment[segment.iter().take_while(|byte| is_blank(byte)).count()..];
+    let name = name.split(is_delimiter).next().unwrap_or_default();
+    let ignored = name.iter().rev().take_while(|byte| is_blank(byte) || **byte == b'.').count();
+    name[..name.len() - ignored].iter().filter(move |byte| !is_blank(byte)).map(u8::to_ascii_lowercase)
 }
 
 /// Whether a server may read a decoded segment as `..`. Some cut it at a delimiter, and some drop blanks and further dots.
@@ -181,6 +232,10 @@ fn trailing_escape(bytes: &[u8]) -> Option<(usize, u8)> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     match *bytes {
         [.., lead @ (0xc0 | 0xc1), last @ 0x80..0xc0] => Some((2, ((lead & 1) << 6) | (last & 0x3f))),
+        // Unicode's case mappings turn four other letters into ASCII: two forms of I, the long S and the Kelvin sign.
+        [.., 0xc4, 0xb0 | 0xb1] => Some((2, b'i')),
+        [.., 0xc5, 0xbf] => Some((2, b's')),
+        [.., 0xe2, 0x84, 0xaa] => Some((3, b'k')),
         [.., b'%', high, low] => Some((3, (digit(high)? << 4) | digit(low)?)),
         [.., b'%', b'u' | b'U', b'0', b'0', high, low] => Some((6, (digit(high)? << 4) | digit(low)?)),
         _ => None,

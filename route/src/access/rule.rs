@@ -1,10 +1,14 @@
 //! One access rule, and the callers and requests that it matches.
 //!
-//! A caller from a foreign mesh matches only an entry of `identities` that spells out its trust domain.
+//! Allow rules and exceptions are read strictly: a caller from a foreign mesh matches only an entry of `identities` that spells out
+//! its trust domain, and a plaintext caller only a rule that names no caller. A deny rule matches whenever there is a doubt.
 
-use super::path::{PathPattern, RequestPath};
+use super::authorizer::Authorizer;
+use super::path::{NameMask, PathPattern, RequestPath};
+use super::token::TokenRule;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
+use std::sync::Arc;
 
 /// The longest method, in bytes.
 const MAX_METHOD_LENGTH: usize = 32;
@@ -22,10 +26,29 @@ pub struct AccessRule {
     pub namespaces: Vec<String>,
     /// The pod's ports that the rule matches.
     pub ports: Vec<u16>,
-    /// The methods that the rule allows. Like `paths`, they do not decide about a connection.
+    /// The methods that the rule matches. Like `paths`, they do not decide about a connection.
     pub methods: Vec<String>,
-    /// The paths that the rule allows.
+    /// The paths that the rule matches.
     pub paths: Vec<PathPattern>,
+    /// The token that a request needs. Only allow rules and exceptions have one.
+    pub token: Option<Arc<TokenRule>>,
+    /// The service that decides about a matching request. Only allow rules have one.
+    pub authorizer: Option<Arc<Authorizer>>,
+    /// What happens to a matching call.
+    pub action: RuleAction,
+}
+
+/// What a rule does with the calls that it matches.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum RuleAction {
+    /// Admit them, unless a deny rule matches.
+    #[default]
+    Allow,
+    /// Refuse them, whatever other rules allow.
+    Deny {
+        /// The deny does not apply to a call that matches one of these. That admits nobody by itself.
+        exceptions: Vec<AccessRule>,
+    },
 }
 
 /// A caller, as identified by its certificate.
@@ -35,14 +58,20 @@ pub struct CallerIdentity {
     /// `None` for a caller from a foreign mesh.
     cluster: Option<String>,
     namespace: Option<String>,
+    /// If a gateway calls on behalf of a workload: the identity that the workload would have with a proxy.
+    delegator: Option<String>,
 }
 
 impl CallerIdentity {
     /// Creates a caller from a verified identity and its cluster.
     #[must_use]
     pub fn new(id: &SpiffeId, cluster: &ClusterName) -> Self {
+        let delegator = id.caller().filter(|_| id.is_delegated());
         CallerIdentity {
             identity: id.to_string(),
+            delegator: delegator.map(|(namespace, account)| {
+                SpiffeId::workload(id.trust_domain(), &namespace, &account).to_string()
+            }),
             cluster: Some(cluster.as_str().to_owned()),
             namespace: id.caller().map(|(namespace, _)| namespace.as_str().to_owned()),
         }
@@ -51,7 +80,7 @@ impl CallerIdentity {
     /// Creates a caller from a foreign mesh. It has no cluster and no namespace, whatever its path says.
     #[must_use]
     pub fn foreign(id: &SpiffeId) -> Self {
-        CallerIdentity { identity: id.to_string(), cluster: None, namespace: None }
+        CallerIdentity { identity: id.to_string(), cluster: None, namespace: None, delegator: None }
     }
 
     /// The caller's SPIFFE ID.
@@ -68,7 +97,59 @@ impl AccessRule {
         AccessRule { identities, ..AccessRule::default() }
     }
 
-    pub(super) fn allows(&self, caller: &CallerIdentity, port: u16) -> bool {
+    /// The rule of a policy that may hold a deny, but cannot be read. Users cannot write it, because a deny needs a field.
+    #[must_use]
+    pub fn deny_all() -> Self {
+        AccessRule { action: RuleAction::Deny { exceptions: Vec::new() }, ..AccessRule::default() }
+    }
+
+    /// Whether this is a deny rule.
+    #[must_use]
+    pub fn is_deny(&self) -> bool {
+        matches!(self.action, RuleAction::Deny { .. })
+    }
+
+    /// The exceptions of a deny rule.
+    #[must_use]
+    pub fn exceptions(&self) -> &[AccessRule] {
+        match &self.action {
+            RuleAction::Allow => &[],
+            RuleAction::Deny { exceptions } => exceptions,
+        }
+    }
+
+    /// The tokens that the rule and its exceptions name.
+    pub fn tokens(&self) -> impl Iterator<Item = &TokenRule> {
+        std::iter::once(self).chain(self.exceptions()).filter_map(|rule| rule.token.as_deref())
+    }
+
+    /// Whether a deny rule applies to a caller's connection, or may apply to its requests.
+    pub(super) fn denies(&self, caller: Option<&CallerIdentity>, port: u16) -> bool {
+        let is_named = |caller: &CallerIdentity| {
+            let identities = || std::iter::once(&caller.identity).chain(&caller.delegator);
+            matches_any(&self.identities, |pattern| identities().any(|id| matches_identity(pattern, id)))
+                && matches_any(&self.clusters, |cluster| caller.cluster.as_ref() == Some(cluster))
+                && matches_any(&self.namespaces, |own| {
+                    caller.namespace.as_deref().or_else(|| namespace_of(&caller.identity)) == Some(own)
+                })
+        };
+        self.has_port(port)
+            && caller.is_none_or(is_named)
+            && !self
+                .exceptions()
+                .iter()
+                .any(|exception| !exception.is_http() && exception.allows(caller, port))
+    }
+
+    pub(super) fn denies_request(&self, method: &[u8], path: &RequestPath<'_>) -> bool {
+        let is = |name: &str| method.eq_ignore_ascii_case(name.as_bytes());
+        // Servers run the handler of GET for HEAD too, and for the CONNECT of a WebSocket over HTTP/2.
+        matches_any(&self.methods, |own| is(own) || own == "GET" && (is("HEAD") || is("CONNECT")))
+            && matches_any(&self.paths, |pattern| pattern.may_match(path))
+    }
+
+    pub(super) fn allows(&self, caller: Option<&CallerIdentity>, port: u16) -> bool {
+        let Some(caller) = caller else { return !self.names_callers() && self.has_port(port) };
         let is_named = match caller.cluster {
             Some(_) => matches_any(&self.identities, |pattern| matches_identity(pattern, &caller.identity)),
             None => self.identities.iter().any(|pattern| matches_foreign_identity(pattern, &caller.identity)),
@@ -84,21 +165,47 @@ impl AccessRule {
             && matches_any(&self.paths, |pattern| pattern.surely_matches(path))
     }
 
-    pub(super) fn has_port(&self, port: u16) -> bool {
+    /// The segments that all of the rule's paths have.
+    pub(super) fn path_names(&self) -> NameMask {
+        self.paths.iter().map(|pattern| pattern.names).reduce(NameMask::intersection).unwrap_or_default()
+    }
+
+    pub(super) fn checks_requests(&self, port: u16) -> bool {
+        self.has_port(port) && self.is_http()
+    }
+
+    /// Whether the rule applies to a port of the pod.
+    #[must_use]
+    pub fn has_port(&self, port: u16) -> bool {
         matches_any(&self.ports, |own| *own == port)
     }
 
-    /// Whether the rule restricts its callers. Only the other rules can match a plaintext caller.
+    /// Whether the rule restricts its callers. Only the other allow rules can match a plaintext caller.
     #[must_use]
     pub fn names_callers(&self) -> bool {
         !(self.identities.is_empty() && self.clusters.is_empty() && self.namespaces.is_empty())
     }
 
-    /// Whether the rule names methods or paths.
+    /// Whether the rule depends on requests: it, or an exception, names methods, paths, a token or an authorizer.
     #[must_use]
     pub fn is_http(&self) -> bool {
-        !self.methods.is_empty() || !self.paths.is_empty()
+        !self.methods.is_empty()
+            || !self.paths.is_empty()
+            || self.checks_credentials()
+            || self.exceptions().iter().any(AccessRule::is_http)
     }
+
+    /// Whether the rule has a token or an authorizer.
+    #[must_use]
+    pub fn checks_credentials(&self) -> bool {
+        self.token.is_some() || self.authorizer.is_some()
+    }
+}
+
+/// The namespace that an identity or a pattern spells out.
+pub(super) fn namespace_of(pattern: &str) -> Option<&str> {
+    let (namespace, _) = pattern.split_once("/ns/")?.1.split_once('/')?;
+    (!namespace.contains('*')).then_some(namespace)
 }
 
 fn matches_any<T>(list: &[T], entry: impl Fn(&T) -> bool) -> bool {

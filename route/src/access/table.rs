@@ -1,19 +1,21 @@
 //! The policies of one pod, and their decisions.
 //!
-//! A pod without policies allows every caller. Otherwise a connection needs one rule that names its caller and its port. If a rule
-//! with methods or paths names the port, each request must then match one of that caller's rules. If a pod has an enforced policy,
-//! its audit policies are ignored.
+//! A deny rule that matches always wins. Apart from that, a pod without allow rules allows every caller. Otherwise a connection needs
+//! one allow rule that names its caller and its port. If an `http` allow rule names the port, each request must then match one of that
+//! caller's rules. If a pod has enforced allow rules, the allow rules of its audit policies are ignored.
 
-use super::path::RequestPath;
+use super::authorizer::Authorizer;
+use super::denial::{Denial, DenialCause};
+use super::request::RequestDecision;
 use super::rule::{AccessRule, CallerIdentity};
 use std::sync::Arc;
 
-/// A policy's action for callers that it does not match.
+/// What happens to the calls that violate a policy. The stricter mode comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PolicyMode {
-    /// Deny callers that the policy does not match.
+    /// Deny them.
     Enforce,
-    /// Allow and report callers that the policy does not match.
+    /// Allow and report them.
     Audit,
 }
 
@@ -22,14 +24,24 @@ pub enum PolicyMode {
 pub struct AccessPolicy {
     /// The policy's namespace and name.
     pub name: String,
-    /// Whether unmatched callers are denied or only reported.
+    /// Whether violations are denied or only reported.
     pub mode: PolicyMode,
-    /// A caller must match one rule. A policy without rules matches no caller.
+    /// The allow and deny rules, in the order of `spec.rules`. A policy without rules matches no caller.
     pub rules: Vec<AccessRule>,
 }
 
 impl AccessPolicy {
-    /// Whether a rule names methods or paths.
+    /// Whether the policy refuses the callers that no allow rule matches. A policy with only deny rules does not.
+    #[must_use]
+    pub fn is_allowlist(&self) -> bool {
+        self.rules.is_empty() || self.allow_rules().next().is_some()
+    }
+
+    pub(super) fn allow_rules(&self) -> impl Iterator<Item = (usize, &AccessRule)> {
+        self.rules.iter().enumerate().filter(|(_, rule)| !rule.is_deny())
+    }
+
+    /// Whether a rule depends on requests.
     #[must_use]
     pub fn has_http_rules(&self) -> bool {
         self.rules.iter().any(AccessRule::is_http)
@@ -41,10 +53,27 @@ impl AccessPolicy {
 pub enum AccessDecision {
     /// The caller is allowed.
     Allowed,
-    /// The caller is allowed, but these audit policies would deny it if enforced.
-    Audited(Vec<String>),
-    /// The caller is denied: it matches none of the enforced policies, which are listed.
-    Denied(Vec<String>),
+    /// The caller is allowed, but audit policies would deny it if enforced.
+    Audited(Vec<Denial>),
+    /// The caller is denied.
+    Denied(Vec<Denial>),
+}
+
+impl AccessDecision {
+    fn of(decision: RequestDecision) -> Self {
+        match (decision.denied.is_empty(), decision.audited.is_empty()) {
+            (false, _) => AccessDecision::Denied(decision.denied),
+            (true, false) => AccessDecision::Audited(decision.audited),
+            (true, true) => AccessDecision::Allowed,
+        }
+    }
+}
+
+/// The position of a rule in an [`AccessTable`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct RuleIndex {
+    pub(super) policy: usize,
+    rule: usize,
 }
 
 /// The policies that select one pod. It is cheap to clone, and allocates nothing if it is empty.
@@ -71,92 +100,103 @@ impl AccessTable {
         self.0.is_none()
     }
 
-    /// The mode of the policies that take effect; `None` without policies.
+    /// The strictest mode among the policies; `None` without policies.
     #[must_use]
     pub fn mode(&self) -> Option<PolicyMode> {
-        let is_enforced = self.0.as_ref()?.iter().any(|policy| policy.mode == PolicyMode::Enforce);
-        Some(if is_enforced { PolicyMode::Enforce } else { PolicyMode::Audit })
+        self.policies().iter().map(|policy| policy.mode).min()
     }
 
-    fn effective(&self) -> impl Iterator<Item = &Arc<AccessPolicy>> {
-        let mode = self.mode();
-        self.policies().iter().filter(move |policy| Some(policy.mode) == mode)
+    /// The mode of the allow rules that take effect; `None` if no policy is an allowlist.
+    #[must_use]
+    pub fn allow_mode(&self) -> Option<PolicyMode> {
+        self.policies().iter().filter(|policy| policy.is_allowlist()).map(|policy| policy.mode).min()
     }
 
-    fn effective_rules(&self) -> impl Iterator<Item = &AccessRule> {
-        self.effective().flat_map(|policy| &policy.rules)
+    pub(super) fn policy(&self, index: RuleIndex) -> &AccessPolicy {
+        &self.policies()[index.policy]
     }
 
-    fn effective_names(&self) -> Vec<String> {
-        self.effective().map(|policy| policy.name.clone()).collect()
+    pub(super) fn rule(&self, index: RuleIndex) -> &AccessRule {
+        &self.policy(index).rules[index.rule]
+    }
+
+    fn rules(&self) -> impl Iterator<Item = (RuleIndex, &AccessRule)> {
+        self.policies().iter().enumerate().flat_map(|(policy, of)| {
+            of.rules.iter().enumerate().map(move |(rule, own)| (RuleIndex { policy, rule }, own))
+        })
+    }
+
+    /// The allow rules that take effect.
+    pub(super) fn allow_rules(&self) -> impl Iterator<Item = (RuleIndex, &AccessRule)> {
+        let mode = self.allow_mode();
+        self.rules().filter(move |(index, rule)| !rule.is_deny() && Some(self.policy(*index).mode) == mode)
+    }
+
+    pub(super) fn deny_rules(&self) -> impl Iterator<Item = (RuleIndex, &AccessRule)> {
+        self.rules().filter(|(_, rule)| rule.is_deny())
+    }
+
+    pub(super) fn denial(&self, index: RuleIndex, cause: DenialCause) -> Denial {
+        let policy = self.policy(index).name.clone();
+        match *self.rule(index) == AccessRule::deny_all() {
+            true => Denial { policy, rule: None, cause: DenialCause::InvalidPolicy },
+            false => Denial { policy, rule: Some(index.rule), cause },
+        }
+    }
+
+    /// The denials of a call that matches no allow rule.
+    pub(super) fn no_rule_denials(&self) -> impl Iterator<Item = Denial> {
+        let mode = self.allow_mode();
+        let allowlists =
+            self.policies().iter().filter(move |policy| Some(policy.mode) == mode && policy.is_allowlist());
+        allowlists.map(|policy| Denial {
+            policy: policy.name.clone(),
+            rule: None,
+            cause: DenialCause::NoRule,
+        })
     }
 
     /// Decides about a caller's connection to a port of the pod.
     #[must_use]
     pub fn decide(&self, caller: &CallerIdentity, port: u16) -> AccessDecision {
-        match self.mode() {
-            None => AccessDecision::Allowed,
-            Some(_) if self.effective_rules().any(|rule| rule.allows(caller, port)) => {
-                AccessDecision::Allowed
-            }
-            Some(PolicyMode::Enforce) => AccessDecision::Denied(self.effective_names()),
-            Some(PolicyMode::Audit) => AccessDecision::Audited(self.effective_names()),
+        let mut decision = self.apply_deny_rules(Some(caller), port);
+        if let Some(mode) = self.allow_mode().filter(|_| decision.denied.is_empty())
+            && !self.allow_rules().any(|(_, rule)| rule.allows(Some(caller), port))
+        {
+            decision.add(mode, self.no_rule_denials());
         }
+        AccessDecision::of(decision)
     }
 
-    /// The mode in which a port's requests are checked; `None` if no rule with methods or paths names the port.
+    /// Decides about a plaintext connection. Only deny rules apply to it, besides the pod's mTLS mode.
+    #[must_use]
+    pub fn decide_plaintext(&self, port: u16) -> AccessDecision {
+        AccessDecision::of(self.apply_deny_rules(None, port))
+    }
+
+    fn apply_deny_rules(&self, caller: Option<&CallerIdentity>, port: u16) -> RequestDecision {
+        let mut decision = RequestDecision::default();
+        for (index, _) in self.deny_rules().filter(|(_, rule)| !rule.is_http() && rule.denies(caller, port)) {
+            decision.add(self.policy(index).mode, [self.denial(index, DenialCause::DenyRule)]);
+        }
+        decision
+    }
+
+    /// The strictest mode in which a port's requests are checked; `None` if no `http` rule names the port.
     #[must_use]
     pub fn request_mode(&self, port: u16) -> Option<PolicyMode> {
-        self.mode().filter(|_| self.effective_rules().any(|rule| rule.is_http() && rule.has_port(port)))
+        let checking =
+            self.deny_rules().chain(self.allow_rules()).filter(|(_, rule)| rule.checks_requests(port));
+        checking.map(|(index, _)| self.policy(index).mode).min()
     }
 
-    /// Selects the rules for a caller's requests; `None` if the port's requests are not checked. A plaintext caller has no
-    /// identity, so it gets only the rules that name no caller.
-    #[must_use]
-    pub fn request_rules(&self, caller: Option<&CallerIdentity>, port: u16) -> Option<RequestRules> {
-        let mode = self.request_mode(port)?;
-        let applies = |rule: &AccessRule| match caller {
-            Some(caller) => rule.allows(caller, port),
-            None => !rule.names_callers() && rule.has_port(port),
-        };
-        let mut rules = Vec::new();
-        for policy in self.effective() {
-            let indexes = (0..policy.rules.len()).filter(|at| applies(&policy.rules[*at]));
-            rules.extend(indexes.map(|at| (Arc::clone(policy), at)));
-        }
-        Some(RequestRules { mode, policies: self.effective_names(), rules })
-    }
-}
-
-/// The rules for one caller's requests to one port.
-#[derive(Debug)]
-pub struct RequestRules {
-    /// Whether a request that matches no rule is denied or only reported.
-    pub mode: PolicyMode,
-    /// The names of the policies in that mode.
-    pub policies: Vec<String>,
-    /// The rules that name the caller and the port, each as a policy and an index into its rules.
-    rules: Vec<(Arc<AccessPolicy>, usize)>,
-}
-
-impl RequestRules {
-    fn rules(&self) -> impl Iterator<Item = &AccessRule> {
-        self.rules.iter().map(|(policy, at)| &policy.rules[*at])
-    }
-
-    /// Whether a rule without methods and paths admits the caller.
-    #[must_use]
-    pub fn allows_all(&self) -> bool {
-        self.rules().any(|rule| !rule.is_http())
-    }
-
-    /// Whether a rule allows the request. `path` has no query.
-    #[must_use]
-    pub fn allows(&self, method: &[u8], path: &[u8]) -> bool {
-        let path = RequestPath::new(path);
-        self.rules().any(|rule| rule.allows_request(method, &path))
+    /// The authorizers that some caller's requests to a port may need. Their mode is [`AccessTable::allow_mode`].
+    pub fn authorizers(&self, port: u16) -> impl Iterator<Item = &Arc<Authorizer>> {
+        self.allow_rules()
+            .filter(move |(_, rule)| rule.has_port(port))
+            .filter_map(|(_, rule)| rule.authorizer.as_ref())
     }
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -97,6 +97,10 @@ fn path_may_match_under_any_reading_but_not_under_none() {
         "/./admin;v=1",
         "/admin.",
         "/admin%00.css",
+        "//host/admin",
+        "/\\host/admin",
+        "http://host/admin",
+        "/adm%C4%B1n",
     ] {
         assert!(may_match("/admin", path) && may_match("/admin/*", path), "{path}");
     }

@@ -6,35 +6,37 @@ use proptest::prelude::*;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 
-fn policy(name: &str, mode: PolicyMode, rules: Vec<AccessRule>) -> Arc<AccessPolicy> {
+pub(crate) fn policy(name: &str, mode: PolicyMode, rules: Vec<AccessRule>) -> Arc<AccessPolicy> {
     Arc::new(AccessPolicy { name: name.to_owned(), mode, rules })
 }
 
-fn table_of(policies: &[Arc<AccessPolicy>]) -> AccessTable {
+pub(crate) fn table_of(policies: &[Arc<AccessPolicy>]) -> AccessTable {
     policies.iter().cloned().collect()
 }
 
-fn subject(path: &str) -> CallerIdentity {
+pub(crate) fn subject(path: &str) -> CallerIdentity {
     let id = SpiffeId::parse(&format!("spiffe://east.test/{path}")).unwrap();
     CallerIdentity::new(&id, &ClusterName::parse("east").unwrap())
 }
 
-fn web() -> CallerIdentity {
+pub(crate) fn web() -> CallerIdentity {
     subject("ns/shop/sa/web")
 }
 
-fn texts(texts: &[&str]) -> Vec<String> {
+pub(crate) fn texts(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
 }
 
-fn of_namespace(namespace: &str) -> AccessRule {
+pub(crate) fn of_namespace(namespace: &str) -> AccessRule {
     AccessRule { namespaces: texts(&[namespace]), ..AccessRule::default() }
 }
 
 #[test]
 fn one_enforced_match_allows_and_audit_policy_changes_nothing() {
     let (shop, pay) = (|| vec![of_namespace("shop")], || vec![of_namespace("pay")]);
-    let refused = |names: &[&str]| AccessDecision::Denied(texts(names));
+    let no_rule =
+        |policy: &&str| Denial { policy: (*policy).to_owned(), rule: None, cause: DenialCause::NoRule };
+    let refused = |names: &[&str]| AccessDecision::Denied(names.iter().map(no_rule).collect());
     for (policies, expected) in [
         (vec![], AccessDecision::Allowed),
         (vec![policy("a/yes", Enforce, shop())], AccessDecision::Allowed),
@@ -44,7 +46,7 @@ fn one_enforced_match_allows_and_audit_policy_changes_nothing() {
             vec![policy("a/no", Enforce, pay()), policy("a/none", Enforce, vec![])],
             refused(&["a/no", "a/none"]),
         ),
-        (vec![policy("a/try", Audit, pay())], AccessDecision::Audited(texts(&["a/try"]))),
+        (vec![policy("a/try", Audit, pay())], AccessDecision::Audited(vec![no_rule(&"a/try")])),
         (vec![policy("a/try", Audit, shop())], AccessDecision::Allowed),
         (vec![policy("a/no", Enforce, pay()), policy("a/try", Audit, shop())], refused(&["a/no"])),
         (vec![policy("a/yes", Enforce, shop()), policy("a/try", Audit, pay())], AccessDecision::Allowed),
@@ -64,7 +66,7 @@ fn each_list_of_a_rule_needs_one_match() {
         ports: vec![80, 8080],
         ..AccessRule::default()
     };
-    let names = |rule: &AccessRule, caller: &CallerIdentity| rule.allows(caller, 8080);
+    let names = |rule: &AccessRule, caller: &CallerIdentity| rule.allows(Some(caller), 8080);
     assert!(names(&all, &web()) && names(&AccessRule::default(), &web()));
     for rule in [
         AccessRule { identities: texts(&["spiffe://west.test/*"]), ..all.clone() },
@@ -160,7 +162,7 @@ fn foreign_caller_matches_only_an_identity_with_its_domain() {
     let caller = CallerIdentity::foreign(&"spiffe://legacy.example/ns/shop/sa/web".parse().unwrap());
     let list = |entry: &str| vec![entry.to_owned()];
     let identities = |pattern: &str| AccessRule { identities: list(pattern), ..AccessRule::default() };
-    assert!(identities("spiffe://legacy.example/ns/shop/*").allows(&caller, 80));
+    assert!(identities("spiffe://legacy.example/ns/shop/*").allows(Some(&caller), 80));
     for rule in [
         AccessRule::default(),
         AccessRule { ports: vec![80], ..AccessRule::default() },
@@ -172,7 +174,7 @@ fn foreign_caller_matches_only_an_identity_with_its_domain() {
         identities("spiffe://*.example/ns/shop/sa/web"),
         identities("spiffe://legacy.*"),
     ] {
-        assert!(!rule.allows(&caller, 80), "{rule:?}");
+        assert!(!rule.allows(Some(&caller), 80), "{rule:?}");
     }
 }
 
@@ -184,7 +186,7 @@ fn methods_are_upper_case() {
     );
 }
 
-fn http_rule(namespaces: &[&str], methods: &[&str], paths: &[&str]) -> AccessRule {
+pub(crate) fn http_rule(namespaces: &[&str], methods: &[&str], paths: &[&str]) -> AccessRule {
     let paths = paths.iter().map(|path| PathPattern::parse(path).unwrap()).collect();
     AccessRule {
         namespaces: texts(namespaces),
@@ -212,8 +214,9 @@ fn request_must_match_the_caller_the_method_and_the_path_of_one_rule() {
             namespace.map(|name| SpiffeId::parse(&format!("spiffe://east.test/ns/{name}/sa/a")).unwrap());
         let caller = id.map(|id| CallerIdentity::new(&id, &"east".parse().unwrap()));
         let rules = table_of(&policies).request_rules(caller.as_ref(), 80).unwrap();
-        [("GET", "/a/1"), ("POST", "/b"), ("POST", "/a/1"), ("get", "/a/1"), ("PUT", "/health")]
-            .map(|(method, path)| rules.allows(method.as_bytes(), path.as_bytes()))
+        [("GET", "/a/1"), ("POST", "/b"), ("POST", "/a/1"), ("get", "/a/1"), ("PUT", "/health")].map(
+            |(method, path)| rules.decide(method.as_bytes(), path.as_bytes(), |_| Ok(())).denied.is_empty(),
+        )
     };
     assert_eq!(allowed(Some("web")), [true, true, false, false, true]);
     assert_eq!(allowed(Some("admin")), [true; 5]);

@@ -1,0 +1,189 @@
+//! The decision about one request: first the deny rules, then the allow rules, which may name an authorizer.
+//!
+//! The rules that fit a caller and a port are selected once for each connection.
+
+use super::authorizer::Authorizer;
+use super::denial::{Denial, DenialCause};
+use super::path::{NameMask, RequestPath};
+use super::rule::{AccessRule, CallerIdentity};
+use super::table::{AccessTable, PolicyMode, RuleIndex};
+use super::token::{TokenError, TokenRule};
+use std::sync::Arc;
+
+/// The rules for one caller's requests to one port.
+#[derive(Debug)]
+pub struct RequestRules {
+    table: AccessTable,
+    caller: Option<CallerIdentity>,
+    port: u16,
+    denies: Vec<SelectedRule>,
+    /// The mode of the allow rules; `None` if none of them checks this port's requests.
+    allow_mode: Option<PolicyMode>,
+    /// The first one that matches decides.
+    allows: Vec<SelectedRule>,
+}
+
+#[derive(Debug)]
+struct SelectedRule {
+    index: RuleIndex,
+    /// The segments that a path needs to match the rule.
+    names: NameMask,
+}
+
+/// What the policies of a pod say about a request.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct RequestDecision {
+    /// Why the request is refused; empty if it is not.
+    pub denied: Vec<Denial>,
+    /// Why audit policies would refuse it.
+    pub audited: Vec<Denial>,
+    /// The authorizer that must still be asked.
+    pub authorizer: Option<AuthorizerCall>,
+}
+
+/// The authorizer of the rule that a request matched.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuthorizerCall {
+    /// The authorizer.
+    pub authorizer: Arc<Authorizer>,
+    /// Whether its refusal is enforced or only reported.
+    pub mode: PolicyMode,
+    table: AccessTable,
+    index: RuleIndex,
+}
+
+impl AuthorizerCall {
+    /// Names the authorizer's policy and rule.
+    #[must_use]
+    pub fn denial(&self, cause: DenialCause) -> Denial {
+        self.table.denial(self.index, cause)
+    }
+}
+
+impl RequestDecision {
+    pub(super) fn add(&mut self, mode: PolicyMode, denials: impl IntoIterator<Item = Denial>) {
+        match mode {
+            PolicyMode::Enforce => self.denied.extend(denials),
+            PolicyMode::Audit => self.audited.extend(denials),
+        }
+    }
+}
+
+impl AccessTable {
+    /// Selects the rules for a caller's requests; `None` if the port's requests are not checked. A plaintext caller has no
+    /// identity, so it gets every deny rule of the port, and only the allow rules that name no caller.
+    #[must_use]
+    pub fn request_rules(&self, caller: Option<&CallerIdentity>, port: u16) -> Option<RequestRules> {
+        self.request_mode(port)?;
+        let select =
+            |(index, rule): (RuleIndex, &AccessRule)| SelectedRule { index, names: rule.path_names() };
+        let denies = self.deny_rules().filter(|(_, rule)| rule.is_http() && rule.denies(caller, port));
+        let mut allows: Vec<_> = self.allow_rules().filter(|(_, rule)| rule.allows(caller, port)).collect();
+        // The sort is stable, so the authorizers of one policy keep their order.
+        allows.sort_by_key(|(index, rule)| match &rule.authorizer {
+            None => (None, rule.token.is_some()),
+            Some(authorizer) => (Some((authorizer.policy_created, &self.policy(*index).name)), false),
+        });
+        let checks_port = self.allow_rules().any(|(_, rule)| rule.checks_requests(port));
+        Some(RequestRules {
+            table: self.clone(),
+            caller: caller.cloned(),
+            port,
+            denies: denies.map(select).collect(),
+            allow_mode: self.allow_mode().filter(|_| checks_port),
+            allows: allows.into_iter().map(select).collect(),
+        })
+    }
+}
+
+impl RequestRules {
+    /// Whether an enforced rule may refuse some request of the caller.
+    #[must_use]
+    pub fn restricts_caller(&self) -> bool {
+        self.denies.iter().any(|deny| self.table.policy(deny.index).mode == PolicyMode::Enforce)
+            || self.allow_mode == Some(PolicyMode::Enforce)
+                && self.allows.iter().all(|allow| self.table.rule(allow.index).is_http())
+    }
+
+    /// Decides about a tunnel, or about bytes that are not HTTP. Either could hide requests from the rules.
+    #[must_use]
+    pub fn decide_opaque(&self) -> RequestDecision {
+        let mut decision = RequestDecision::default();
+        if let Some(mode) = self.allow_mode {
+            decision.add(mode, self.table.no_rule_denials());
+        }
+        let mut denies: Vec<_> =
+            self.table.deny_rules().filter(|(_, rule)| rule.checks_requests(self.port)).collect();
+        denies.dedup_by_key(|(index, _)| index.policy);
+        for (index, _) in denies {
+            decision.add(self.table.policy(index).mode, [self.table.denial(index, DenialCause::NotHttp)]);
+        }
+        decision
+    }
+
+    /// Decides about a request. `path` has no query. `check_token` is called only for rules that match otherwise.
+    pub fn decide(
+        &self,
+        method: &[u8],
+        path: &[u8],
+        mut check_token: impl FnMut(&TokenRule) -> Result<(), TokenError>,
+    ) -> RequestDecision {
+        let (path, mut decision) = (RequestPath::new(path), RequestDecision::default());
+        for (index, rule) in
+            self.candidates(&self.denies, &path).filter(|(_, rule)| rule.denies_request(method, &path))
+        {
+            let exceptions =
+                rule.exceptions().iter().map(|exception| ((), exception)).filter(|(_, exception)| {
+                    exception.allows(self.caller.as_ref(), self.port)
+                        && exception.allows_request(method, &path)
+                });
+            if let Err(closest) = first_with_valid_token(exceptions, &mut check_token) {
+                let cause = closest.map_or(DenialCause::DenyRule, |(_, error)| DenialCause::Token(error));
+                decision.add(self.table.policy(index).mode, [self.table.denial(index, cause)]);
+            }
+        }
+        // The first denial is the response. A deny that no token can lift comes before one that asks for a login.
+        decision.denied.sort_by_key(|denial| denial.cause);
+        let Some(mode) = self.allow_mode.filter(|_| decision.denied.is_empty()) else { return decision };
+        let matching =
+            self.candidates(&self.allows, &path).filter(|(_, rule)| rule.allows_request(method, &path));
+        match first_with_valid_token(matching, &mut check_token) {
+            Ok(index) => {
+                let call = |authorizer| AuthorizerCall { authorizer, mode, table: self.table.clone(), index };
+                decision.authorizer = self.table.rule(index).authorizer.clone().map(call);
+            }
+            Err(Some((index, error))) => {
+                decision.add(mode, [self.table.denial(index, DenialCause::Token(error))])
+            }
+            Err(None) => decision.add(mode, self.table.no_rule_denials()),
+        }
+        decision
+    }
+
+    fn candidates<'a>(
+        &'a self,
+        rules: &'a [SelectedRule],
+        path: &RequestPath<'_>,
+    ) -> impl Iterator<Item = (RuleIndex, &'a AccessRule)> {
+        let candidates = rules.iter().filter(|rule| path.names.contains(rule.names));
+        candidates.map(|rule| (rule.index, self.table.rule(rule.index)))
+    }
+}
+
+/// The key of the first rule that needs no token, or accepts the request's. Otherwise the rule whose token check got furthest.
+fn first_with_valid_token<'a, K>(
+    rules: impl Iterator<Item = (K, &'a AccessRule)>,
+    mut check_token: impl FnMut(&TokenRule) -> Result<(), TokenError>,
+) -> Result<K, Option<(K, TokenError)>> {
+    let mut closest = None;
+    for (key, rule) in rules {
+        let Some(Err(error)) = rule.token.as_deref().map(&mut check_token) else { return Ok(key) };
+        if closest.as_ref().is_none_or(|(_, before)| error > *before) {
+            closest = Some((key, error));
+        }
+    }
+    Err(closest)
+}
+
+#[cfg(test)]
+mod tests;

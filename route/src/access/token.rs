@@ -1,0 +1,144 @@
+//! What a rule requires of a JSON Web Token (JWT). The crate `sealane-jwt` checks its signature and its lifetime.
+
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
+/// The payload of a token.
+pub type Claims = Map<String, Value>;
+
+/// The token that a rule requires.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct TokenRule {
+    /// The exact value of `iss`.
+    pub issuer: String,
+    /// `aud` must have one of these values.
+    pub audiences: Vec<String>,
+    /// Each claim must have one of its values. Dots in a name lead into nested objects.
+    pub claims: BTreeMap<String, Vec<String>>,
+    /// The ID of the issuer's keys. The agent derives it from the policy's namespace and the source of the keys.
+    pub key_set: String,
+}
+
+/// Why a token does not satisfy a rule. A later variant has passed more checks, so of several rules' errors the last is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum TokenError {
+    #[error("the request has no bearer token")]
+    Missing,
+    #[error("the token is too large")]
+    TooLarge,
+    #[error("the token is not a signed JWT")]
+    Malformed,
+    #[error("the token's algorithm is not supported")]
+    Algorithm,
+    #[error("the token is from another issuer")]
+    Issuer,
+    #[error("the issuer has no key for the token's key ID and algorithm")]
+    UnknownKey,
+    #[error("the token's signature is invalid")]
+    Signature,
+    #[error("the issuer's keys are not available")]
+    NoKeys,
+    #[error("the token has no expiry (exp)")]
+    NoExpiry,
+    #[error("the token is not valid yet")]
+    NotYetValid,
+    #[error("the token has expired")]
+    Expired,
+    #[error("the token is for another audience")]
+    Audience,
+    #[error("the token lacks a required claim")]
+    Claim,
+}
+
+impl TokenRule {
+    /// Checks the issuer.
+    ///
+    /// # Errors
+    /// Fails if `iss` differs.
+    pub fn check_issuer(&self, claims: &Claims) -> Result<(), TokenError> {
+        claims.get("iss").filter(|issuer| **issuer == self.issuer).map(drop).ok_or(TokenError::Issuer)
+    }
+
+    /// Checks the audience and the rule's other claims.
+    ///
+    /// # Errors
+    /// Fails if one has none of the required values.
+    pub fn check_claims(&self, claims: &Claims) -> Result<(), TokenError> {
+        if !has_claim(claims, "aud", &self.audiences) {
+            return Err(TokenError::Audience);
+        }
+        let has_all = self.claims.iter().all(|(name, values)| has_claim(claims, name, values));
+        if has_all { Ok(()) } else { Err(TokenError::Claim) }
+    }
+}
+
+fn has_claim(claims: &Claims, name: &str, values: &[String]) -> bool {
+    let is_wanted = |text: &str| values.iter().any(|value| value == text);
+    let matches = |member: &Value| match member {
+        Value::String(text) => is_wanted(text),
+        Value::Bool(_) | Value::Number(_) => is_wanted(&member.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => false,
+    };
+    match find_claim(claims, name) {
+        // OAuth separates scopes by spaces. Other claims contain real spaces.
+        Some(Value::String(scopes)) if matches!(name, "scope" | "scp") => scopes.split(' ').any(is_wanted),
+        Some(Value::Array(members)) => members.iter().any(matches),
+        claim => claim.is_some_and(matches),
+    }
+}
+
+/// A key may contain dots itself, as in `https://example.com/roles`. So the longest key that exists is tried first.
+fn find_claim<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
+    let nested = |(at, _)| find_claim(claims.get(&name[..at])?.as_object()?, &name[at + 1..]);
+    claims.get(name).or_else(|| name.rmatch_indices('.').find_map(nested))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn check(claims: &Value, name: &str, value: &str) -> Result<(), TokenError> {
+        let required = BTreeMap::from([(name.to_owned(), vec!["other".to_owned(), value.to_owned()])]);
+        let rule = TokenRule { audiences: vec!["cart".to_owned()], claims: required, ..TokenRule::default() };
+        rule.check_claims(claims.as_object().unwrap())
+    }
+
+    #[test]
+    fn claims_match_by_member_and_only_scopes_are_split() {
+        let claims = json!({
+            "aud": "cart", "scope": "read write", "scp": ["a", "b"], "team": "site reliability", "verified": true, "level": 3,
+            "realm": {"roles": ["admin"]}, "https://a.example/roles": ["x"], "kubernetes.io": {"pod": {"name": "web"}}, "none": null,
+        });
+        for (name, value, matches) in [
+            ("scope", "write", true),
+            ("scope", "writ", false),
+            ("scp", "b", true),
+            ("team", "site reliability", true),
+            ("team", "site", false),
+            ("verified", "true", true),
+            ("level", "3", true),
+            ("realm.roles", "admin", true),
+            ("realm", "roles", false),
+            ("https://a.example/roles", "x", true),
+            ("kubernetes.io.pod.name", "web", true),
+            ("none", "null", false),
+            ("missing", "", false),
+        ] {
+            assert_eq!(
+                check(&claims, name, value).err(),
+                (!matches).then_some(TokenError::Claim),
+                "{name} {value}"
+            );
+        }
+    }
+
+    #[test]
+    fn audience_is_a_string_or_a_list_and_is_required() {
+        let audiences = [json!("cart"), json!(["pay", "cart"]), json!("cart pay"), json!([]), Value::Null];
+        let errors = audiences.map(|aud| check(&json!({"aud": aud, "sub": "a"}), "sub", "a").err());
+        let refused = Some(TokenError::Audience);
+        assert_eq!(errors, [None, None, refused, refused, refused]);
+    }
+}
