@@ -41,6 +41,12 @@ pub const FEATURE_ROUTES: &str = "routes";
 pub const FEATURE_TRAFFIC_POLICY_V2: &str = "traffic-policy-v2";
 /// The proxy enforces access rules with methods and paths, and rate limits.
 pub const FEATURE_REQUEST_POLICIES: &str = "request-policies";
+/// The proxy enforces deny rules. An agent with this feature sends them.
+pub const FEATURE_DENY_RULES: &str = "deny-rules";
+/// The proxy verifies the tokens that access rules require.
+pub const FEATURE_TOKEN_RULES: &str = "token-rules";
+/// The proxy asks the external authorizers of access rules.
+pub const FEATURE_AUTHORIZERS: &str = "authorizers";
 /// The agent or the server accepts aggregates of requests.
 pub const FEATURE_REQUESTS: &str = "requests";
 

@@ -8,20 +8,46 @@
 use crate::agent::v1::proxy_item::Kind;
 use crate::agent::v1::{AccessMode, AccessPolicy, AccessRule, ProxyDelta};
 use crate::federation::v1::Hello;
-use crate::hello::{FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES, has_feature};
+use crate::hello::{
+    FEATURE_ACCESS_POLICIES, FEATURE_AUTHORIZERS, FEATURE_DENY_RULES, FEATURE_REQUEST_POLICIES,
+    FEATURE_TOKEN_RULES, has_feature,
+};
 use std::collections::BTreeSet;
 
 /// The features of access policies that this build enforces.
-pub const SUPPORTED: [&str; 2] = [FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES];
+pub const SUPPORTED: [&str; 5] = [
+    FEATURE_ACCESS_POLICIES,
+    FEATURE_REQUEST_POLICIES,
+    FEATURE_DENY_RULES,
+    FEATURE_TOKEN_RULES,
+    FEATURE_AUTHORIZERS,
+];
 
 /// The features that these rules require.
 #[must_use]
 pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
     let mut features = BTreeSet::from([FEATURE_ACCESS_POLICIES]);
     // The pattern names every field, so a new field does not compile until it is handled here.
-    for AccessRule { identities: _, clusters: _, namespaces: _, ports: _, methods, paths } in rules {
+    for AccessRule {
+        identities: _,
+        clusters: _,
+        namespaces: _,
+        ports: _,
+        methods,
+        paths,
+        token,
+        authorizer,
+        deny,
+    } in rules
+    {
         if !methods.is_empty() || !paths.is_empty() {
             features.insert(FEATURE_REQUEST_POLICIES);
+        }
+        features.extend(token.as_ref().map(|_| FEATURE_TOKEN_RULES));
+        features.extend(authorizer.as_ref().map(|_| FEATURE_AUTHORIZERS));
+        if let Some(deny) = deny {
+            features.insert(FEATURE_DENY_RULES);
+            features.extend(of_rules(&deny.exceptions));
         }
     }
     features
@@ -121,7 +147,7 @@ mod tests {
             (0, vec![tcp()], true),
             (1, vec![tcp(), policy(Audit, &["/a"], &[])], false),
             (1, vec![tcp(), policy(Enforce, &["/a"], &[])], true),
-            (2, vec![policy(Enforce, &["/a"], &SUPPORTED)], false),
+            (2, vec![policy(Enforce, &["/a"], &SUPPORTED[..2])], false),
             (2, vec![tcp(), policy(Enforce, &[], &["later"])], true),
         ] {
             let mut sent = delta(&policies, &["east"]);

@@ -350,6 +350,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
         rate_limiters: Default::default(),
+        tokens: Default::default(),
         max_outbound: args.max_connections.get(),
         http_limits: args.http_limits(),
         identity_header_ports: args.identity_header_ports.clone(),

@@ -1,13 +1,14 @@
 //! Inbound authorization: a pure function of the service, the known peers and the caller's verified identity.
 //!
 //! A pod's access policies can deny further callers. They are evaluated during the TLS handshake, and denials are
-//! counted for the agent. Rules with methods or paths, and rate limits, apply to each request.
+//! counted for the agent. `http` rules and rate limits apply to each request.
 
 pub(crate) mod audit;
 pub(crate) mod mtls;
 pub(crate) mod peer;
 pub(crate) mod pod_access;
 pub(crate) mod rate_limit;
+pub(crate) mod token;
 
 use peer::PeerCluster;
 use sealane_core::identity::SpiffeId;

@@ -1,6 +1,7 @@
 //! The state that all stages of a connection share.
 
 use crate::authz::rate_limit::RateLimiterRegistry;
+use crate::authz::token::TokenVerifier;
 use crate::config::snapshot::SharedConfig;
 use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
@@ -38,6 +39,8 @@ pub(crate) struct ProxyContext {
     pub(crate) pending_migrations: Arc<MigrationRegistry>,
     /// The token buckets of the rate limits.
     pub(crate) rate_limiters: RateLimiterRegistry,
+    /// Verifies the tokens that access rules require.
+    pub(crate) tokens: TokenVerifier,
     /// The limit on open connections from local applications. Connections to imports and passthrough connections each have
     /// this limit.
     pub(crate) max_outbound: usize,

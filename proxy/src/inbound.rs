@@ -42,6 +42,7 @@ use handshake_authz::HandshakeAuthorizer;
 use handshake_config::HandshakeConfig;
 use observe::ObservedStream;
 use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_route::access::Denial;
 use sealane_trust::clock;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -276,13 +277,13 @@ fn record_denial(
     authorizer: &HandshakeAuthorizer,
 ) -> Option<String> {
     let decisions = authorizer.decisions()?;
-    let (caller, policies) = (&decisions.caller, decisions.denying_policies()?);
+    let (caller, denials) = (&decisions.caller, decisions.denials()?);
     let (service, outcome) = (service.service.as_ref(), AuditOutcome::Refused);
     context
         .metrics
         .authz_audit
-        .record(AuditEvent { service, caller, policies: &policies, outcome }, clock::now());
-    Some(format!("{caller} is denied by AccessPolicy {}", policies.join(", ")))
+        .record(AuditEvent { service, caller, denials: &denials, outcome }, clock::now());
+    Some(format!("{caller} is denied by AccessPolicy {}", Denial::join(&denials)))
 }
 
 /// Connects an authenticated caller to a backend that allows it: the one already dialled, or else another.
@@ -301,13 +302,13 @@ async fn dial_allowed_backend(
         Some(dialled) => dialled,
         None => dial(context, &allowed, connection, fallback, None).await?,
     };
-    let policies = authorizer.audit_violations(&dialled.backend);
-    if let Some(decisions) = authorizer.decisions().filter(|_| !policies.is_empty()) {
+    let denials = authorizer.audit_violations(&dialled.backend);
+    if let Some(decisions) = authorizer.decisions().filter(|_| !denials.is_empty()) {
         let (service, outcome) = (service.service.as_ref(), AuditOutcome::Passed);
         context
             .metrics
             .authz_audit
-            .record(AuditEvent { service, caller: &decisions.caller, policies, outcome }, clock::now());
+            .record(AuditEvent { service, caller: &decisions.caller, denials, outcome }, clock::now());
     }
     Ok(dialled)
 }

@@ -36,7 +36,7 @@ pub(crate) fn for_requests(rule: &AccessRule, field: &Field<'_>, matched: &Reque
 }
 
 fn rule_json(rule: &AccessRule) -> Value {
-    let AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule;
+    let AccessRule { identities, clusters, namespaces, ports, methods, paths, .. } = rule;
     let identities = if rule.names_callers() { json!(identities) } else { json!(["*"]) };
     let paths: Vec<String> = paths.iter().map(ToString::to_string).collect();
     let fields = json!({

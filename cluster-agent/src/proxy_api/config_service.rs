@@ -604,7 +604,7 @@ impl ConfigService {
                 Some(Request::UndeclaredHttp(report)) => {
                     self.connection_stats.record_undeclared_http(proxy.id, report)
                 }
-                None => {
+                Some(Request::RefreshKeys(_)) | None => {
                     tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy")
                 }
             }

@@ -20,6 +20,10 @@ pub enum ProxyErrorKind {
     HeadTimeout,
     /// The called proxy does not authorize the caller.
     Denied,
+    /// An access rule requires a token, and the request has no valid one.
+    Unauthenticated,
+    /// An access rule cannot be checked: an issuer's keys are missing, or the authorizer has failed.
+    AuthorizationUnavailable,
     /// The service or its port does not exist.
     NotFound,
     /// No endpoint accepts the request.
@@ -58,6 +62,8 @@ impl ProxyErrorKind {
             | Self::HeadTooLarge
             | Self::HeadTimeout
             | Self::Denied
+            | Self::Unauthenticated
+            | Self::AuthorizationUnavailable
             | Self::ConnectionLimit
             | Self::MemoryLimit
             | Self::NoRoute
@@ -79,6 +85,8 @@ impl ProxyErrorKind {
             Self::HeadTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "http_request_error", 8),
             Self::HeadTimeout => (StatusCode::REQUEST_TIMEOUT, "http_request_error", 4),
             Self::Denied => (StatusCode::FORBIDDEN, "http_request_denied", 7),
+            Self::Unauthenticated => (StatusCode::UNAUTHORIZED, "http_request_denied", 16),
+            Self::AuthorizationUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "http_request_denied", 14),
             Self::NotFound => (StatusCode::SERVICE_UNAVAILABLE, "destination_not_found", 14),
             Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "destination_unavailable", 14),
             Self::ConnectionRefused => (StatusCode::SERVICE_UNAVAILABLE, "connection_refused", 14),

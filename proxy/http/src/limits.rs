@@ -39,4 +39,10 @@ impl PeerBucket {
         static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         PeerBucket(KEY.hash_one(peer).to_le_bytes()[0])
     }
+
+    /// The bucket's number.
+    #[must_use]
+    pub fn index(self) -> usize {
+        self.0.into()
+    }
 }

@@ -6,6 +6,7 @@ use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::Wire;
+use sealane_route::access::Denial;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -30,7 +31,7 @@ pub(crate) struct AuditEvent<'a> {
     /// The caller's SPIFFE ID, or the address of a plaintext caller.
     pub(crate) caller: &'a str,
     /// The violated policies; empty if the call violates the pod's mTLS mode.
-    pub(crate) policies: &'a [String],
+    pub(crate) denials: &'a [Denial],
     /// Whether the call was denied.
     pub(crate) outcome: AuditOutcome,
 }
@@ -39,7 +40,7 @@ pub(crate) struct AuditEvent<'a> {
 struct AuditKey {
     service: Option<ServiceKey>,
     caller: String,
-    policy: String,
+    denial: Option<Denial>,
     outcome: AuditOutcome,
     /// Why a gateway did not forward the call; empty for policy and mTLS violations.
     reason: String,
@@ -95,19 +96,19 @@ impl AuthzAudit {
             AuditOutcome::Refused => self.refused.inc(),
             AuditOutcome::Passed => self.passed.inc(),
         };
-        let key = |policy: &str| AuditKey {
+        let key = |denial: Option<&Denial>| AuditKey {
             service: call.service.cloned(),
             caller: call.caller.to_owned(),
-            policy: policy.to_owned(),
+            denial: denial.cloned(),
             outcome: call.outcome,
             reason: String::new(),
         };
         let mut counts = self.counts();
-        if call.policies.is_empty() {
-            counts.add(key(""), now);
+        if call.denials.is_empty() {
+            counts.add(key(None), now);
         }
-        for policy in call.policies {
-            counts.add(key(policy), now);
+        for denial in call.denials {
+            counts.add(key(Some(denial)), now);
         }
         drop(counts);
         self.changes.send_replace(());
@@ -122,8 +123,8 @@ impl AuthzAudit {
         reason: String,
         now: Millis,
     ) {
-        let (policy, outcome) = (String::new(), AuditOutcome::Refused);
-        self.counts().add(AuditKey { service: Some(service.clone()), caller, policy, outcome, reason }, now);
+        let (denial, outcome) = (None, AuditOutcome::Refused);
+        self.counts().add(AuditKey { service: Some(service.clone()), caller, denial, outcome, reason }, now);
         self.changes.send_replace(());
     }
 
@@ -137,7 +138,9 @@ impl AuthzAudit {
         let to_wire = |(key, count): (&AuditKey, &AuditEntry)| wire::JudgedCalls {
             service: key.service.as_ref().map(Wire::to_wire),
             caller: key.caller.clone(),
-            policy: key.policy.clone(),
+            policy: key.denial.as_ref().map(|denial| denial.policy.clone()).unwrap_or_default(),
+            rule: key.denial.as_ref().and_then(|denial| u32::try_from(denial.rule?).ok()),
+            cause: key.denial.as_ref().map_or("", |denial| denial.cause.code()).to_owned(),
             passed: key.outcome == AuditOutcome::Passed,
             calls: count.calls,
             last_ms: count.last.0,
@@ -150,13 +153,18 @@ impl AuthzAudit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_route::access::DenialCause;
 
     #[test]
     fn calls_are_counted_by_caller_and_policy_and_outcome() {
         let (judged, service) = (AuthzAudit::default(), ServiceKey::parse("shop/cart").unwrap());
         let mut changes = judged.changes();
-        let policies = ["shop/a".to_owned(), "shop/b".to_owned()];
-        let call = |policies, outcome| AuditEvent { service: Some(&service), caller: "x", policies, outcome };
+        let policies = ["shop/a", "shop/b"].map(|name| Denial {
+            policy: name.to_owned(),
+            rule: Some(1),
+            cause: DenialCause::DenyRule,
+        });
+        let call = |denials, outcome| AuditEvent { service: Some(&service), caller: "x", denials, outcome };
         judged.record(call(&policies, AuditOutcome::Refused), Millis(1));
         judged.record(call(&policies[..1], AuditOutcome::Refused), Millis(2));
         judged.record(call(&policies[..1], AuditOutcome::Passed), Millis(3));
@@ -172,6 +180,8 @@ mod tests {
                 calls,
                 last_ms,
                 reason: String::new(),
+                rule: service.map(|_| 1),
+                cause: service.map_or("", |_| "deny_rule").to_owned(),
             };
         let expected = [
             to_wire(None, "", true, 1, 4),
@@ -212,7 +222,7 @@ mod tests {
             let call = AuditEvent {
                 service: None,
                 caller: &callers[n],
-                policies: &[],
+                denials: &[],
                 outcome: AuditOutcome::Refused,
             };
             judged.record(call, Millis(7));

@@ -15,6 +15,7 @@ use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimit;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
+use crate::config::key_sets::KeyStore;
 use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
@@ -554,6 +555,8 @@ pub(crate) struct SharedConfig {
     version: watch::Sender<u64>,
     /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
     pub(crate) origins: OriginTable,
+    /// The keys of token issuers. They are separate because requests wait for them.
+    pub(crate) key_sets: KeyStore,
     /// The local addresses that the proxy is subscribed to.
     pub(crate) subscriptions: Arc<Subscriptions>,
     /// The destinations whose endpoints the proxy watches at gateways.
@@ -569,6 +572,7 @@ impl SharedConfig {
             snapshot: ArcSwap::from_pointee(ConfigSnapshot::default()),
             version: watch::Sender::new(0),
             origins: OriginTable::default(),
+            key_sets: KeyStore::default(),
             subscriptions: Arc::default(),
             endpoint_watches: EndpointWatches::default(),
             gateway_port_status: watch::Sender::new(GatewayPortStatus::default()),

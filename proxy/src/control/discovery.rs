@@ -101,6 +101,8 @@ struct CheckedDelta {
     mesh: Option<wire::MeshConfig>,
     own_access: Option<wire::OwnAccess>,
     unlisted_access: Option<wire::UnlistedAccess>,
+    /// All key sets, if the delta may change them.
+    key_sets: Option<wire::KeySets>,
 }
 
 /// Receives the configuration from the agent, applies it and saves it.
@@ -432,6 +434,7 @@ impl DiscoveryClient {
                 () = &mut subscribing, if has_delta && answers_lookups => return Err(ConfigStreamError::Ended),
                 result = self.current.endpoint_watches.next_result() => self.builder.apply_discovered(result, &self.current),
                 imports = subscribed.next_fallback_imports() => self.apply_fallback(imports),
+                refresh = self.current.key_sets.next_refresh() => send(&requests, Request::RefreshKeys(refresh))?,
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;
                 }
@@ -460,6 +463,7 @@ impl DiscoveryClient {
         let checked = self.check(delta)?;
         if let Some(mut saved) = write_ahead {
             saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
+            saved.key_sets = checked.key_sets.clone().or_else(|| self.current.key_sets.to_wire());
             self.write(saved, true).await;
         }
         self.commit(checked)
@@ -473,17 +477,22 @@ impl DiscoveryClient {
     fn check(&self, delta: wire::ProxyDelta) -> Result<CheckedDelta, ConfigStreamError> {
         let (mesh, own_access, unlisted_access) =
             (delta.mesh.clone(), delta.own_access.clone(), delta.unlisted_access.clone());
+        let key_sets = self.current.key_sets.merged(&delta);
         let change = ConfigDelta::parse(delta)?;
         // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
         // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
-        Ok(CheckedDelta { change, mesh, own_access, unlisted_access })
+        Ok(CheckedDelta { change, mesh, own_access, unlisted_access, key_sets })
     }
 
     fn commit(&mut self, checked: CheckedDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let CheckedDelta { mut change, mesh, own_access, unlisted_access } = checked;
+        let CheckedDelta { mut change, mesh, own_access, unlisted_access, key_sets } = checked;
+        if let Some(key_sets) = key_sets {
+            self.current.key_sets.store(key_sets);
+            self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
+        }
         (self.own_access, self.unlisted_access) = (own_access, unlisted_access);
         self.update_mesh(mesh, &mut change);
         subscriptions::record_answers(&self.current.subscriptions, &mut change);
@@ -600,7 +609,8 @@ impl DiscoveryClient {
         // Clear the deadline even without a store, or it would wake the stream forever.
         if self.save_at.take().is_some() && self.store.is_some() {
             let upserts = self.items.values().cloned().collect();
-            self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }, false).await;
+            let key_sets = self.current.key_sets.to_wire();
+            self.write(wire::ProxyDelta { full: true, upserts, key_sets, ..self.empty_delta() }, false).await;
         }
     }
 

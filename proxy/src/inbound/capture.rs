@@ -1,7 +1,7 @@
 //! Inbound capture: connections to the application's own ports that the kernel redirected here, with their original
 //! destination.
 //!
-//! Proxies connect to `--inbound`, so every caller here is plaintext, and the pod's mTLS mode decides whether it passes. The
+//! Proxies connect to `--inbound`, so every caller here is plaintext, and the pod's mTLS mode and deny rules decide whether it passes. The
 //! redirect rule must exclude the proxy's own ports and pod-local traffic. Otherwise the proxy's connections to the
 //! application would loop forever.
 //!
@@ -19,6 +19,7 @@ use crate::listen::original_dst::{forward_plain, original_dst};
 use crate::supervisor::ProbeProtocol;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
+use sealane_route::access::{AccessDecision, Denial};
 use sealane_trust::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -119,6 +120,29 @@ pub(crate) async fn forward_probe(
     }
 }
 
+/// Applies the pod's mTLS mode and its deny rules, and reports violations. Returns the text for the connection log if they refuse.
+fn check_plaintext(context: &ProxyContext, from: SocketAddr, port: u16) -> Option<String> {
+    let snapshot = context.current.load();
+    let is_refused = |denials: &[Denial], outcome| {
+        let caller = from.ip().to_canonical().to_string();
+        context
+            .metrics
+            .authz_audit
+            .record(AuditEvent { service: None, caller: &caller, denials, outcome }, clock::now());
+        outcome == AuditOutcome::Refused
+    };
+    if plaintext_outcome(snapshot.mtls).is_some_and(|outcome| is_refused(&[], outcome)) {
+        return Some("the pod's policy requires mTLS, and the caller has no proxy".to_owned());
+    }
+    let (denials, outcome) = match snapshot.own_access.table().decide_plaintext(port) {
+        AccessDecision::Allowed => return None,
+        AccessDecision::Audited(denials) => (denials, AuditOutcome::Passed),
+        AccessDecision::Denied(denials) => (denials, AuditOutcome::Refused),
+    };
+    is_refused(&denials, outcome)
+        .then(|| format!("a caller without an identity is denied by AccessPolicy {}", Denial::join(&denials)))
+}
+
 /// Forwards a plaintext connection to the application, or rejects it.
 pub(crate) async fn forward_or_reject(
     context: &Arc<ProxyContext>,
@@ -127,18 +151,11 @@ pub(crate) async fn forward_or_reject(
     to: SocketAddr,
 ) {
     let connection = context.connections.begin(TrafficDirection::Plain, None, from);
-    // Read the mTLS mode after the connection is recorded, so that a later change to strict mode finds and revokes the
-    // connection.
-    let answer = plaintext_outcome(context.current.load().mtls);
-    if let Some(outcome) = answer {
-        let caller = from.ip().to_canonical().to_string();
-        let call = AuditEvent { service: None, caller: &caller, policies: &[], outcome };
-        context.metrics.authz_audit.record(call, clock::now());
-    }
-    if answer == Some(AuditOutcome::Refused) {
+    connection.update(|info| info.plaintext_port = Some(to.port()));
+    // Read the policies after the connection is recorded, so that a later change finds and revokes the connection.
+    if let Some(why) = check_plaintext(context, from, to.port()) {
         reset_on_drop(&stream);
-        return connection
-            .end(ConnectionResult::Refused, "the pod's policy requires mTLS, and the caller has no proxy");
+        return connection.end(ConnectionResult::Refused, why);
     }
     match HttpHandler::of(context, &connection, to, None) {
         // Box the future, so that opaque connections do not need its memory.

@@ -8,7 +8,7 @@ use crate::tls::server::CallerVerifier;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
-use sealane_route::access::{AccessDecision, CallerIdentity};
+use sealane_route::access::{AccessDecision, CallerIdentity, Denial};
 use sealane_trust::tls::PeerPolicy;
 use sealane_trust::verify::{CertificateUsage, VerifiedSvid, VerifyError};
 use std::collections::BTreeSet;
@@ -29,12 +29,12 @@ impl BackendDecisions {
         BackendDecisions { caller: caller.identity().to_owned(), decisions: judgements.collect() }
     }
 
-    /// The policies that deny the caller, if all backends deny it.
-    pub(crate) fn denying_policies(&self) -> Option<Vec<String>> {
+    /// Why the policies deny the caller, if all backends deny it.
+    pub(crate) fn denials(&self) -> Option<Vec<Denial>> {
         let mut refusing = BTreeSet::new();
         for decision in &self.decisions {
-            let AccessDecision::Denied(policies) = decision else { return None };
-            refusing.extend(policies.iter().cloned());
+            let AccessDecision::Denied(denials) = decision else { return None };
+            refusing.extend(denials.iter().cloned());
         }
         Some(refusing.into_iter().collect())
     }
@@ -62,10 +62,7 @@ impl HandshakeAuthorizer {
     pub(crate) fn allows(&self, id: &SpiffeId) -> bool {
         let Some(cluster) = self.verifier.cluster_of(id) else { return false };
         let caller = cluster.caller(id);
-        self.decisions
-            .get_or_init(|| BackendDecisions::of(&self.backends, &caller))
-            .denying_policies()
-            .is_none()
+        self.decisions.get_or_init(|| BackendDecisions::of(&self.backends, &caller)).denials().is_none()
     }
 
     /// The access decision for the caller at each backend; `None` until the caller has presented a valid certificate.
@@ -84,10 +81,10 @@ impl HandshakeAuthorizer {
     }
 
     /// The audit policies that would deny the caller at this backend.
-    pub(crate) fn audit_violations(&self, backend: &Arc<Backend>) -> &[String] {
+    pub(crate) fn audit_violations(&self, backend: &Arc<Backend>) -> &[Denial] {
         let at = self.backends.iter().position(|one| Arc::ptr_eq(one, backend));
         match at.and_then(|at| self.decisions()?.decisions.get(at)) {
-            Some(AccessDecision::Audited(policies)) => policies,
+            Some(AccessDecision::Audited(denials)) => denials,
             _ => &[],
         }
     }

@@ -22,7 +22,7 @@ use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
-use sealane_route::access::AccessDecision;
+use sealane_route::access::{AccessDecision, Denial};
 use sealane_runtime::aligned_timer;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,26 +144,29 @@ pub(super) fn revoke_if_denied(
     snapshot: &ConfigSnapshot,
     connection: &OpenConnection,
 ) {
-    let Some(policies) = denying_policies(snapshot, connection) else { return };
+    let Some(denials) = denials(snapshot, connection) else { return };
     if connection.revoked.revoke(POLICY_REVOKED) {
         let address = connection.from.ip().to_canonical();
         let caller = connection.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let (service, outcome) = (connection.service.as_ref(), AuditOutcome::Refused);
-        let call = AuditEvent { service, caller: &caller, policies: &policies, outcome };
+        let call = AuditEvent { service, caller: &caller, denials: &denials, outcome };
         context.metrics.authz_audit.record(call, clock::now());
     }
 }
 
-/// The policies that would deny this connection now. The list is empty if the pod's mTLS mode denies it.
-fn denying_policies(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> Option<Vec<String>> {
-    if connection.direction == TrafficDirection::Plain {
-        return (snapshot.mtls == MtlsMode::Strict).then(Vec::new);
-    }
-    let (application, id) = (connection.application?, connection.peer.as_ref()?);
-    let policies = Some(connection.access.as_ref()?.table()).filter(|table| !table.is_empty())?;
-    let caller = snapshot.peer_of(id)?.caller(id);
-    match policies.decide(&caller, application.port()) {
-        AccessDecision::Denied(policies) => Some(policies),
+/// Why this connection would be denied now. The list is empty if the pod's mTLS mode denies it.
+fn denials(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> Option<Vec<Denial>> {
+    let decision = match connection.direction {
+        TrafficDirection::Plain if snapshot.mtls == MtlsMode::Strict => return Some(Vec::new()),
+        TrafficDirection::Plain => snapshot.own_access.table().decide_plaintext(connection.plaintext_port?),
+        _ => {
+            let (application, id) = (connection.application?, connection.peer.as_ref()?);
+            let policies = Some(connection.access.as_ref()?.table()).filter(|table| !table.is_empty())?;
+            policies.decide(&snapshot.peer_of(id)?.caller(id), application.port())
+        }
+    };
+    match decision {
+        AccessDecision::Denied(denials) => Some(denials),
         AccessDecision::Allowed | AccessDecision::Audited(_) => None,
     }
 }

@@ -68,6 +68,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
         rate_limiters: Default::default(),
+        tokens: Default::default(),
         max_outbound: 1000,
         http_limits: sealane_http::Limits::default(),
         identity_header_ports: Vec::new(),

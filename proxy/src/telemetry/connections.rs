@@ -120,6 +120,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) application: Option<SocketAddr>,
     /// The local application, if the proxy relays the caller's bytes to it without parsing them.
     pub(crate) opaque_to: Option<SocketAddr>,
+    /// The application's port, if the caller is captured plaintext.
+    pub(crate) plaintext_port: Option<u16>,
     /// The policies of the application's pod, while an inbound connection is open.
     pub(crate) access: Option<Arc<PodAccess>>,
     /// Whether this is an inbound local call, which needs no export.
@@ -159,6 +161,7 @@ impl ConnectionRecord {
             peer: info.peer.clone(),
             application: info.application,
             opaque_to: info.opaque_to,
+            plaintext_port: info.plaintext_port,
             access: info.access.clone(),
             is_local: info.is_local,
             session_goaway: info.session_goaway.clone(),
@@ -223,6 +226,8 @@ pub(crate) struct OpenConnection {
     pub(crate) application: Option<SocketAddr>,
     /// The local application, if the proxy relays the caller's bytes to it without parsing them.
     pub(crate) opaque_to: Option<SocketAddr>,
+    /// The application's port, if the caller is captured plaintext.
+    pub(crate) plaintext_port: Option<u16>,
     /// The policies of the application's pod, while an inbound connection is open.
     pub(crate) access: Option<Arc<PodAccess>>,
     /// Whether this is an inbound local call, which needs no export.

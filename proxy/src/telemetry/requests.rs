@@ -118,6 +118,8 @@ impl RequestMetrics {
                 "bad_request"
             }
             ProxyErrorKind::Denied => "denied",
+            ProxyErrorKind::Unauthenticated => "unauthenticated",
+            ProxyErrorKind::AuthorizationUnavailable => "authorization_unavailable",
             ProxyErrorKind::NotFound | ProxyErrorKind::Unavailable | ProxyErrorKind::ConnectionRefused => {
                 "unavailable"
             }

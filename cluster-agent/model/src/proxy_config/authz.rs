@@ -3,9 +3,11 @@
 use crate::index::policy::PodMtlsMode;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
-use sealane_proto::convert::field;
+use sealane_proto::convert::{Wire, field};
 use sealane_proto::required_features;
-use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PolicyMode};
+use sealane_route::access::{
+    AccessPolicy, AccessRule, AccessTable, Authorizer, AuthorizerProtocol, PolicyMode, TokenRule,
+};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -53,10 +55,39 @@ fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
 }
 
 fn rule(rule: &AccessRule) -> wire::AccessRule {
-    let AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule.clone();
+    let AccessRule { identities, clusters, namespaces, ports, methods, paths, token, authorizer, action: _ } =
+        rule.clone();
     let ports = ports.into_iter().map(u32::from).collect();
     let paths = paths.iter().map(ToString::to_string).collect();
-    wire::AccessRule { identities, clusters, namespaces, ports, methods, paths }
+    let (token, authorizer) = (token.as_deref().map(token_rule), authorizer.as_deref().map(self::authorizer));
+    let deny = rule
+        .is_deny()
+        .then(|| wire::DenyAction { exceptions: rule.exceptions().iter().map(self::rule).collect() });
+    wire::AccessRule { identities, clusters, namespaces, ports, methods, paths, token, authorizer, deny }
+}
+
+fn token_rule(token: &TokenRule) -> wire::TokenRule {
+    let TokenRule { issuer, audiences, claims, key_set } = token.clone();
+    let claims = claims.into_iter().map(|(name, values)| (name, wire::ClaimValues { values })).collect();
+    wire::TokenRule { issuer, audiences, claims, key_set }
+}
+
+fn authorizer(authorizer: &Authorizer) -> wire::Authorizer {
+    let protocol = match authorizer.protocol {
+        AuthorizerProtocol::Grpc => wire::AuthorizerProtocol::Grpc,
+        AuthorizerProtocol::Http => wire::AuthorizerProtocol::Http,
+    };
+    wire::Authorizer {
+        service: Some(authorizer.service.to_wire()),
+        is_import: authorizer.is_import,
+        port: authorizer.port.into(),
+        protocol: protocol.into(),
+        timeout_ms: u32::try_from(authorizer.timeout.as_millis()).unwrap_or(u32::MAX),
+        path_prefix: authorizer.path_prefix.clone(),
+        request_headers: authorizer.request_headers.clone(),
+        response_headers: authorizer.response_headers.clone(),
+        policy_created_ms: authorizer.policy_created.0,
+    }
 }
 
 /// The wire form of a pod's mTLS mode, which governs plaintext callers.

@@ -1,11 +1,16 @@
 //! Parses access policies.
 
+use sealane_core::time::Millis;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
-use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PathPattern, PolicyMode};
+use sealane_route::access::{
+    AccessPolicy, AccessRule, AccessTable, Authorizer, AuthorizerProtocol, PathPattern, PolicyMode,
+    RuleAction, TokenRule, is_authorizer_header,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Parses a list of policies. One invalid policy fails the list, since dropping only the policy could allow every caller.
 pub(super) fn table(messages: Vec<wire::AccessPolicy>) -> Result<AccessTable, InvalidMessage> {
@@ -38,7 +43,7 @@ fn deny_all(error: InvalidMessage) -> AccessTable {
     AccessTable::from_iter([AccessPolicy {
         name: "(invalid)".to_owned(),
         mode: PolicyMode::Enforce,
-        rules: Vec::new(),
+        rules: vec![AccessRule::deny_all()],
     }])
 }
 
@@ -51,19 +56,66 @@ fn policy(message: wire::AccessPolicy) -> Result<Arc<AccessPolicy>, InvalidMessa
             return Err(InvalidMessage::new("access.mode", rule));
         }
     };
-    let rule = |rule: wire::AccessRule| {
-        let wire::AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule;
-        let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
-        let paths = paths.map_err(|error| InvalidMessage::new("access.rules.paths", error.to_string()))?;
-        let ports = ports
+    Ok(Arc::new(AccessPolicy { name: message.name, mode, rules: rules(message.rules)? }))
+}
+
+fn rules(messages: Vec<wire::AccessRule>) -> Result<Vec<AccessRule>, InvalidMessage> {
+    messages.into_iter().map(rule).collect()
+}
+
+fn rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMessage> {
+    let wire::AccessRule { identities, clusters, namespaces, ports, methods, paths, token, authorizer, deny } =
+        message;
+    let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
+    Ok(AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        ports: ports
             .into_iter()
             .map(|port| field::port(port, "access.rules.ports"))
-            .collect::<Result<_, _>>()?;
-        Ok(AccessRule { identities, clusters, namespaces, ports, methods, paths })
+            .collect::<Result<_, _>>()?,
+        methods,
+        paths: paths.map_err(|error| InvalidMessage::new("access.rules.paths", error.to_string()))?,
+        token: token.map(token_rule),
+        authorizer: authorizer.map(self::authorizer).transpose()?,
+        action: match deny {
+            Some(deny) => RuleAction::Deny { exceptions: rules(deny.exceptions)? },
+            None => RuleAction::Allow,
+        },
+    })
+}
+
+fn token_rule(message: wire::TokenRule) -> Arc<TokenRule> {
+    let wire::TokenRule { issuer, audiences, claims, key_set } = message;
+    let claims = claims.into_iter().map(|(name, claim)| (name, claim.values)).collect();
+    Arc::new(TokenRule { issuer, audiences, claims, key_set })
+}
+
+fn authorizer(message: wire::Authorizer) -> Result<Arc<Authorizer>, InvalidMessage> {
+    let protocol = match message.protocol() {
+        wire::AuthorizerProtocol::Grpc => AuthorizerProtocol::Grpc,
+        wire::AuthorizerProtocol::Http => AuthorizerProtocol::Http,
+        wire::AuthorizerProtocol::Unspecified => {
+            return Err(InvalidMessage::new(
+                "authorizer.protocol",
+                "is not known to this proxy: upgrade the proxy",
+            ));
+        }
     };
-    Ok(Arc::new(AccessPolicy {
-        name: message.name,
-        mode,
-        rules: message.rules.into_iter().map(rule).collect::<Result<_, InvalidMessage>>()?,
+    if !message.request_headers.iter().chain(&message.response_headers).all(|name| is_authorizer_header(name))
+    {
+        return Err(InvalidMessage::new("authorizer", "lists a header that may not be copied"));
+    }
+    Ok(Arc::new(Authorizer {
+        service: field::required(message.service, "authorizer.service")?,
+        is_import: message.is_import,
+        port: field::port(message.port, "authorizer.port")?,
+        protocol,
+        timeout: Duration::from_millis(message.timeout_ms.into()).min(Authorizer::MAX_TIMEOUT),
+        path_prefix: message.path_prefix,
+        request_headers: message.request_headers,
+        response_headers: message.response_headers,
+        policy_created: Millis(message.policy_created_ms),
     }))
 }

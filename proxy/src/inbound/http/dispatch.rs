@@ -12,6 +12,7 @@ use sealane_http::{
     AttemptFailure, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError, RequestEvent,
     RequestLimiter, RequestPermit,
 };
+use sealane_route::access::AuthorizerCall;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -101,6 +102,8 @@ pub(super) struct InboundDispatch<'a> {
     permit: Result<RequestPermit<'static>, ProxyError>,
     selector: AppSelector<'a>,
     pub(super) owns_header: bool,
+    /// The authorizer of the access rule that the request matched.
+    pub(super) authorizer: Option<AuthorizerCall>,
 }
 
 impl<'a> InboundDispatch<'a> {
@@ -111,6 +114,7 @@ impl<'a> InboundDispatch<'a> {
             permit: client.limiter.try_acquire(client.bucket),
             selector: AppSelector::new(&client.connector, &client.pool),
             owns_header: true,
+            authorizer: None,
         }
     }
 }

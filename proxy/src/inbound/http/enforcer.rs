@@ -6,6 +6,7 @@
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimiter;
+use crate::authz::token::RequestToken;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
@@ -14,8 +15,10 @@ use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::connections::ConnectionInfo;
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_http::ProxyError;
-use sealane_route::access::{CallerIdentity, PolicyMode, RequestRules};
+use sealane_http::{PeerBucket, ProxyError};
+use sealane_route::access::{
+    AuthorizerCall, CallerIdentity, Denial, PolicyMode, RequestDecision, RequestRules, TokenError,
+};
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -66,14 +69,36 @@ pub(super) struct CallerPolicy {
 pub(super) struct UpgradeRequest {
     pub(super) method: Vec<u8>,
     pub(super) path: Vec<u8>,
+    /// The request's token, if a rule has looked at it.
+    pub(super) token: Option<RequestToken>,
+    /// The authorizer that was asked.
+    pub(super) authorizer: Option<AuthorizerCall>,
+}
+
+impl UpgradeRequest {
+    /// An authorizer is not asked again. The upgrade ends if another one would now decide.
+    fn is_allowed_by(&self, rules: &RequestRules) -> bool {
+        let enforced = |call: &Option<AuthorizerCall>| {
+            let authorizer = &call.as_ref().filter(|call| call.mode == PolicyMode::Enforce)?.authorizer;
+            Some((
+                authorizer.service.clone(),
+                authorizer.is_import,
+                authorizer.port,
+                authorizer.path_prefix.clone(),
+            ))
+        };
+        let token = self.token.as_ref().ok_or(TokenError::Missing);
+        let decision = rules.decide(&self.method, &self.path, |rule| token?.recheck(rule));
+        decision.denied.is_empty()
+            && enforced(&decision.authorizer).is_none_or(|now| Some(now) == enforced(&self.authorizer))
+    }
 }
 
 impl CallerPolicy {
     /// Whether a tunnel may stay open. One that began without an upgrade can carry anything.
     fn allows_tunnel(&self, upgrade: Option<&UpgradeRequest>) -> bool {
-        let enforced = self.rules.as_ref().filter(|rules| rules.mode == PolicyMode::Enforce);
         match upgrade {
-            Some(UpgradeRequest { method, path }) => enforced.is_none_or(|rules| rules.allows(method, path)),
+            Some(upgrade) => self.rules.as_ref().is_none_or(|rules| upgrade.is_allowed_by(rules)),
             None => !self.accepts_only_http,
         }
     }
@@ -156,6 +181,11 @@ impl PolicyEnforcer {
         self.caller.as_ref().map(CallerIdentity::identity)
     }
 
+    /// The caller's queue for token verifications. Plaintext callers are told apart by their addresses.
+    pub(super) fn token_queue(&self) -> PeerBucket {
+        PeerBucket::of(self.identity().ok_or(self.from))
+    }
+
     /// Begins a request, and returns the policy that all its filters apply.
     pub(super) fn begin_request(&self) -> Arc<CallerPolicy> {
         let mut state = self.current();
@@ -177,7 +207,7 @@ impl PolicyEnforcer {
     pub(super) fn allows_opaque(&self) -> bool {
         let state = self.current();
         if let Some(rules) = &state.policy.rules {
-            self.record_violation(rules);
+            self.record_decision(&rules.decide_opaque());
         }
         !state.policy.accepts_only_http
     }
@@ -201,13 +231,19 @@ impl PolicyEnforcer {
         }
     }
 
-    /// Reports a request that no rule allows, and returns whether it is refused or only audited.
-    pub(super) fn record_violation(&self, rules: &RequestRules) -> AuditOutcome {
-        let outcome =
-            if rules.mode == PolicyMode::Enforce { AuditOutcome::Refused } else { AuditOutcome::Passed };
+    /// Reports why a request is refused, or else why audit policies would refuse it.
+    pub(super) fn record_decision(&self, decision: &RequestDecision) {
+        if !decision.denied.is_empty() {
+            self.record_violation(&decision.denied, AuditOutcome::Refused);
+        } else if !decision.audited.is_empty() {
+            self.record_violation(&decision.audited, AuditOutcome::Passed);
+        }
+    }
+
+    /// Reports a refused or audited request to the agent.
+    pub(super) fn record_violation(&self, denials: &[Denial], outcome: AuditOutcome) {
         let caller = if self.caller.is_some() { &*self.peer } else { &self.from.to_canonical().to_string() };
-        let event = AuditEvent { service: self.service.as_ref(), caller, policies: &rules.policies, outcome };
+        let event = AuditEvent { service: self.service.as_ref(), caller, denials, outcome };
         self.context.metrics.authz_audit.record(event, clock::now());
-        outcome
     }
 }

@@ -1,6 +1,7 @@
 //! The filters of an inbound request, in their order. All apply the policy that was current when the request began.
 
 mod access;
+mod denial;
 mod owned_header;
 mod rate_limit;
 

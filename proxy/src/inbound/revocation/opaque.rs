@@ -1,11 +1,10 @@
-//! Finds the opaque connections whose port has since got an access rule with methods or paths, or a rate limit. The proxy
+//! Finds the opaque connections whose port has since got an `http` access rule or a rate limit. The proxy
 //! cannot begin to parse in the middle of a stream, so their callers must reconnect.
 
 use crate::config::snapshot::{Backend, ConfigSnapshot};
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
 use crate::telemetry::connections::{OPAQUE_REVOKED, OpenConnection};
 use sealane_core::name::ServiceKey;
-use sealane_route::access::PolicyMode;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +37,7 @@ pub(super) fn retire(open: &[OpenConnection], snapshot: &ConfigSnapshot) -> BTre
         connection.session_goaway.iter().for_each(CancellationToken::cancel);
         let caller = connection.peer.as_ref().and_then(|id| Some(snapshot.peer_of(id)?.caller(id)));
         let rules = policy.access.request_rules(caller.as_ref(), port);
-        if rules.is_some_and(|rules| rules.mode == PolicyMode::Enforce && !rules.allows_all()) {
+        if rules.is_some_and(|rules| rules.restricts_caller()) {
             connection.revoked.revoke(OPAQUE_REVOKED);
         } else if policy.rate_limit.is_some() {
             unlimited.insert(connection.number);

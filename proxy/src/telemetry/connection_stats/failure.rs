@@ -82,7 +82,11 @@ impl ConnectFailure {
     /// failed connection.
     pub(crate) fn from_proxy_error(direction: TrafficDirection, error: &ProxyError) -> Option<Self> {
         let reason = match error.kind() {
-            ProxyErrorKind::Denied if direction == TrafficDirection::Inbound => CallFailureReason::NotAllowed,
+            ProxyErrorKind::Denied | ProxyErrorKind::AuthorizationUnavailable
+                if direction == TrafficDirection::Inbound =>
+            {
+                CallFailureReason::NotAllowed
+            }
             ProxyErrorKind::ConnectionLimit | ProxyErrorKind::MemoryLimit | ProxyErrorKind::RateLimited => {
                 CallFailureReason::OwnLimit
             }

@@ -6,7 +6,7 @@ use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::identity::SpiffeId;
 use sealane_core::node_mode::NODE_PROXY;
-use sealane_route::access::{AccessDecision, CallerIdentity, PolicyMode};
+use sealane_route::access::{AccessDecision, CallerIdentity, Denial, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The port to evaluate for a pod without known ports. Only a rule without `ports` matches it.
@@ -38,12 +38,12 @@ fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
             let Some(account) = &caller.pod.account else { continue };
             let identity = CallerIdentity::new(&SpiffeId::workload(domain, &caller.namespace, account), name);
             let denial = |port: &u16| match access.decide(&identity, *port) {
-                AccessDecision::Denied(policies) => Some((*port, policies)),
+                AccessDecision::Denied(denials) => Some((*port, Denial::join(&denials))),
                 AccessDecision::Allowed | AccessDecision::Audited(_) => None,
             };
-            let (ports, names): (Vec<u16>, Vec<Vec<String>>) = ports.iter().filter_map(denial).unzip();
+            let (ports, names): (Vec<u16>, Vec<String>) = ports.iter().filter_map(denial).unzip();
             if let Some(names) = names.first() {
-                refused.entry((&called.name, join(names), ports)).or_default().insert(&caller.name);
+                refused.entry((&called.name, names.clone(), ports)).or_default().insert(&caller.name);
             }
         }
     }

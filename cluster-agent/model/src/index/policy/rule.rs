@@ -91,6 +91,7 @@ fn parse_fields(path: &str, value: Value) -> Result<AccessRule, FieldError> {
             .enumerate()
             .map(pattern)
             .collect::<Result<_, _>>()?,
+        ..AccessRule::default()
     })
 }
 

@@ -1,51 +1,91 @@
-//! The filter that applies access rules with methods or paths, and denies tunnels that could hide requests from the filters.
+//! The filter that applies the `http` access rules, and denies tunnels that could hide requests from the filters.
 //!
 //! A tunnel or an upgrade is checked again after each change of the configuration. Other requests finish once they are allowed.
 
-use crate::authz::audit::AuditOutcome;
+use super::denial;
+use crate::authz::token::RequestToken;
+use crate::inbound::http::dispatch::InboundDispatch;
 use crate::inbound::http::enforcer::{CallerPolicy, PolicyEnforcer, UpgradeRequest};
 use futures::future::BoxFuture;
 use sealane_http::{FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestFilter};
+use sealane_route::access::RequestDecision;
 use sealane_route::matches::RouteRequest;
+use sealane_trust::clock;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 pub(super) struct AccessFilter<'a> {
     enforcer: &'a PolicyEnforcer,
     policy: Arc<CallerPolicy>,
+    /// The verification of the token's signature, while the request waits for it.
+    verification: Option<BoxFuture<'a, RequestToken>>,
     /// For a CONNECT: completes when the policies no longer allow it.
     tunnel_denied: Option<BoxFuture<'a, ()>>,
 }
 
 impl<'a> AccessFilter<'a> {
     pub(super) fn new(enforcer: &'a PolicyEnforcer, policy: Arc<CallerPolicy>) -> Self {
-        AccessFilter { enforcer, policy, tunnel_denied: None }
+        AccessFilter { enforcer, policy, verification: None, tunnel_denied: None }
+    }
+
+    /// Applies the rules. If one needs a signature that is not cached, it is verified, and the rules are applied again.
+    fn poll_decision(
+        &mut self,
+        request: &impl RouteRequest,
+        is_tunnel: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<(RequestDecision, Option<RequestToken>)> {
+        let rules = match &self.policy.rules {
+            None => return Poll::Ready((RequestDecision::default(), None)),
+            Some(rules) if is_tunnel => return Poll::Ready((rules.decide_opaque(), None)),
+            Some(rules) => rules,
+        };
+        let (verifier, keys) = (&self.enforcer.context.tokens, &self.enforcer.context.current.key_sets);
+        let read = || verifier.read(&request.header("authorization").unwrap_or_default(), clock::now());
+        loop {
+            let mut token = match &mut self.verification {
+                Some(verification) => Some(ready!(verification.as_mut().poll(cx))),
+                None => None,
+            };
+            let decision = rules.decide(request.method(), request.path(), |rule| {
+                token.get_or_insert_with(read).check(rule, keys)
+            });
+            let Some(unverified) = token.take_if(|token| token.needs_verification()) else {
+                self.verification = None;
+                return Poll::Ready((decision, token));
+            };
+            self.verification =
+                Some(Box::pin(verifier.verify(unverified, keys, self.enforcer.token_queue())));
+        }
     }
 }
 
-impl<D> RequestFilter<D> for AccessFilter<'_> {
+impl<'d> RequestFilter<InboundDispatch<'d>> for AccessFilter<'_> {
     const STAGE: FilterStage = FilterStage::Access;
 
     fn poll_request(
         &mut self,
-        context: &mut FilterContext<'_, impl RouteRequest, D>,
-        _: &mut Context<'_>,
+        context: &mut FilterContext<'_, impl RouteRequest, InboundDispatch<'d>>,
+        cx: &mut Context<'_>,
     ) -> Poll<FilterAction> {
-        let deny =
-            |details| Poll::Ready(FilterAction::reject(ProxyError::new(ProxyErrorKind::Denied, details)));
         let (request, upgrade) = (context.request, context.request.header("upgrade"));
         let is_tunnel = asks_for_tunnel(request, upgrade.as_deref());
-        if let Some(rules) = &self.policy.rules
-            && (is_tunnel || !rules.allows(request.method(), request.path()))
-            && self.enforcer.record_violation(rules) == AuditOutcome::Refused
-        {
-            return deny("no rule of the pod's AccessPolicies allows this request");
+        let (decision, token) = ready!(self.poll_decision(request, is_tunnel, cx));
+        self.enforcer.record_decision(&decision);
+        if !decision.denied.is_empty() {
+            return Poll::Ready(denial::respond(&decision.denied, context.plan));
         }
         if is_tunnel && self.policy.limiter.is_some() {
-            return deny("a port with a rate limit accepts no CONNECT and no malformed Upgrade");
+            let details = "a port with a rate limit accepts no CONNECT and no malformed Upgrade";
+            return Poll::Ready(FilterAction::reject(ProxyError::new(ProxyErrorKind::Denied, details)));
         }
-        let as_upgrade =
-            || UpgradeRequest { method: request.method().to_vec(), path: request.path().to_vec() };
+        context.dispatch.authorizer = decision.authorizer;
+        let as_upgrade = || UpgradeRequest {
+            method: request.method().to_vec(),
+            path: request.path().to_vec(),
+            token,
+            authorizer: context.dispatch.authorizer.clone(),
+        };
         if is_tunnel || request.method() == b"CONNECT" {
             self.tunnel_denied =
                 Some(Box::pin(self.enforcer.wait_tunnel_denied((!is_tunnel).then(as_upgrade))));
