@@ -60,8 +60,7 @@ fn any_pod_calls_services_of_another_network() {
             async {
                 sidecars::the_called_side_knows_who_calls(environment).await?;
                 sidecars::a_port_of_the_pod_leads_to_an_import(environment).await?;
-                policies::a_policy_is_tried_and_then_holds(environment).await?;
-                maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await
+                policies::a_policy_is_tried_and_then_holds(environment).await
             },
             mesh::local_calls_are_encrypted_and_authorized(environment, "west", "sidecar"),
             probes::probes_detect_a_dead_application(environment),
@@ -69,6 +68,8 @@ fn any_pod_calls_services_of_another_network() {
             maintenance::rotate_root(environment, "east"),
             maintenance::rotate_root(environment, "west"),
         )?;
+        // No other case may create a pod meanwhile, because it would get no sidecar.
+        maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await?;
         load.assert_no_failures("certificates were renewed, roots were exchanged and the webhook was away")
             .await?;
 
