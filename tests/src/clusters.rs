@@ -11,6 +11,7 @@ mod config;
 mod dns;
 mod faults;
 mod images;
+mod injection;
 mod isolation;
 pub mod layout;
 mod loss;
@@ -44,6 +45,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub use images::PAUSE_IMAGE;
+pub use injection::fail_closed_injection;
 pub use isolation::{ISOLATION_NAMESPACE, PLAINTEXT_NODE_PORT};
 pub use loss::ClusterLossFixture;
 pub use pod::{Pod, PodNetwork};
@@ -258,11 +260,22 @@ impl Environment {
         poll_backoff::with_backoff(question, run(&mut command.into(), COMMAND_TIMEOUT)).await
     }
 
-    /// Applies manifests, YAML or JSON, in a cluster.
+    /// Applies manifests, YAML or JSON, in a cluster. Retries if the call to the injection webhook fails.
     ///
     /// # Errors
     /// Fails if the manifests are rejected.
     pub async fn apply(&self, cluster: &str, manifests: &str) -> Result<()> {
+        for _ in 0..injection::MAX_RETRIES {
+            match self.apply_once(cluster, manifests).await {
+                Err(error) if injection::is_webhook_failure(&error) => eprintln!("retrying: {error:#}"),
+                result => return result,
+            }
+            tokio::time::sleep(injection::RETRY_DELAY).await;
+        }
+        self.apply_once(cluster, manifests).await
+    }
+
+    async fn apply_once(&self, cluster: &str, manifests: &str) -> Result<()> {
         let mut file = tempfile::tempfile().context("no temporary file")?;
         file.write_all(manifests.as_bytes())
             .and_then(|()| file.rewind())

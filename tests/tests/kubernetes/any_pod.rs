@@ -31,7 +31,7 @@ use load::{BackgroundTraffic, failure_window};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::benchmark;
 use sealane_tests::clusters::layout::{Topology, plan};
-use sealane_tests::clusters::{Environment, Product, export, in_clusters, shop};
+use sealane_tests::clusters::{Environment, Product, export, fail_closed_injection, in_clusters, shop};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -123,7 +123,7 @@ async fn product(folder: &Path, mode: &str) -> Result<Product> {
     let values = json!({
         "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [SVID_TTL_FLAG]},
         "gateway": {"lingerSeconds": 5},
-        "injection": {"enabled": true},
+        "injection": fail_closed_injection(),
         "nodeProxy": {"enabled": mode == "node"},
     });
     std::fs::write(&file, values.to_string())?;

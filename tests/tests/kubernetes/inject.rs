@@ -84,6 +84,8 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
             |object: &Value| admission::CONFIGURATIONS.iter().any(|name| object["metadata"]["name"] == *name);
         let ours: Vec<Value> = rendered.into_iter().filter(is_ours).collect();
         ensure!(ours.len() == 8, "there are {ours:?}");
+        let fail_open = ours.iter().filter(|object| object["webhooks"][0]["failurePolicy"] == "Ignore");
+        ensure!(fail_open.count() == 2, "the default failure policy is not Ignore");
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": ours}).to_string()).await?;
         let (kubeconfig, webhook) = (east.plane.kubeconfig_of(AGENT, "")?, lab.socket(5, 1, 7452));
         let args = ["--inject-listen", &webhook.to_string(), "--sidecar-image", "sealane:1"];

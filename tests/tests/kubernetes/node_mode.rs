@@ -13,7 +13,7 @@ use load::{SECRET_PATH, SteadyLoad};
 use rustix::process::Signal;
 use sealane_tests::charts;
 use sealane_tests::clusters::layout::{Topology, plan, with_workers};
-use sealane_tests::clusters::{Environment, Product, in_clusters};
+use sealane_tests::clusters::{Environment, Product, fail_closed_injection, in_clusters};
 use sealane_tests::traffic::RequestCounts;
 use serde_json::json;
 
@@ -26,7 +26,7 @@ fn pods_join_upgrade_and_leave_without_a_failed_call() {
         let (folder, east) = (tempfile::tempdir()?, [CLUSTER.to_owned()]);
         let plans = plan(1, Topology::Flat, &east).and_then(|plans| with_workers(plans, &east));
         let file = folder.path().join("cluster.json");
-        let values = json!({"agent": {"lingerSeconds": 0}, "injection": {"enabled": true}, "nodeProxy": {"enabled": true}});
+        let values = json!({"agent": {"lingerSeconds": 0}, "injection": fail_closed_injection(), "nodeProxy": {"enabled": true}});
         std::fs::write(&file, values.to_string())?;
         let product =
             Product { values: vec![("sealane-cluster".to_owned(), file)], ..Product::of_this_build().await? };

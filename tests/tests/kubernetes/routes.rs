@@ -9,7 +9,7 @@ mod status;
 
 use anyhow::Result;
 use sealane_tests::clusters::layout::{Topology, plan};
-use sealane_tests::clusters::{Environment, EnvironmentDir, Product};
+use sealane_tests::clusters::{Environment, EnvironmentDir, Product, fail_closed_injection};
 use sealane_tests::tools;
 use serde_json::json;
 
@@ -30,7 +30,7 @@ async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topolog
         Environment::running(EnvironmentDir::at(folder.as_ref())?)?
     } else {
         let values = tempfile::NamedTempFile::new()?;
-        std::fs::write(&values, json!({"agent": {"lingerSeconds": 0}, "injection": {"enabled": true}, "nodeProxy": {"enabled": true}}).to_string())?;
+        std::fs::write(&values, json!({"agent": {"lingerSeconds": 0}, "injection": fail_closed_injection(), "nodeProxy": {"enabled": true}}).to_string())?;
         let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];
         Environment::up_with(env_dir, &plans, &Product { values, ..Product::of_this_build().await? }).await?
     };

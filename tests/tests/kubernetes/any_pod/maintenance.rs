@@ -26,13 +26,17 @@ pub(super) async fn rotate_root(environment: &Environment, cluster: &str) -> Res
     Ok(())
 }
 
-/// Breaks the webhook by pointing the API server of `east` at a port that its Service lacks.
+/// Breaks the webhook by pointing the API server of `east` at a port that its Service lacks. Meanwhile it has the chart's
+/// default failure policy.
 pub(super) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhook(
     environment: &Environment,
 ) -> Result<()> {
-    for (port, status) in [(444, ""), (443, "injected")] {
-        let path = "/webhooks/0/clientConfig/service/port";
-        let patch = format!("--patch={}", json!([{"op": "replace", "path": path, "value": port}]));
+    for (port, failure_policy, status) in [(444, "Ignore", ""), (443, "Fail", "injected")] {
+        let changes = json!([
+            {"op": "replace", "path": "/webhooks/0/clientConfig/service/port", "value": port},
+            {"op": "replace", "path": "/webhooks/0/failurePolicy", "value": failure_policy},
+        ]);
+        let patch = format!("--patch={changes}");
         let args = ["patch", "mutatingwebhookconfiguration/sealane-injection", "--type=json", &patch];
         environment.kubectl("east", &args).await?;
         sidecars::wait_for_injection_status(environment, "east", status).await?;
