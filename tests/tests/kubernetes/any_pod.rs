@@ -4,6 +4,8 @@
 //! Clusters take a minute to start, so all cases share one pair. Non-disruptive cases run concurrently under steady
 //! background traffic. Disruptive ones follow, one at a time.
 
+#[path = "any_pod/diagnosis.rs"]
+mod diagnosis;
 #[path = "any_pod/foreign.rs"]
 mod foreign;
 #[path = "any_pod/load.rs"]

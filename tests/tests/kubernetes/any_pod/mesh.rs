@@ -1,8 +1,9 @@
 //! Calls inside one cluster between pods with the label `sealane.dev/mesh`, under `mtls: Strict`.
 
+use super::diagnosis::describe_failed_call;
 use crate::clusters::POD_START_TIMEOUT;
 use crate::upgrade::IMAGE;
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use sealane_core::labels::MESH_LABEL;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::{Environment, shop};
@@ -11,14 +12,14 @@ use std::collections::BTreeSet;
 
 const NAMESPACE: &str = "mesh";
 /// The application's port in every pod.
-const PORT: u16 = 8093;
+pub(super) const PORT: u16 = 8093;
 /// The prefix of a response from the StatefulSet. No manifest contains it, because the kubelet expands the pod's name.
 const MESHED_MARKER: &str = "secret of db-";
 /// The response of the pod without a sidecar. The packet capture must find it.
 const PLAINTEXT_MARKER: &str = "secret of plain";
 
 /// The namespace with the meshed pods.
-struct MeshNamespace<'a> {
+pub(super) struct MeshNamespace<'a> {
     environment: &'a Environment,
     cluster: &'a str,
 }
@@ -77,11 +78,11 @@ impl MeshNamespace<'_> {
         self.environment.apply(self.cluster, &list.to_string()).await
     }
 
-    async fn kubectl(&self, args: &[&str]) -> Result<String> {
+    pub(super) async fn kubectl(&self, args: &[&str]) -> Result<String> {
         self.environment.kubectl(self.cluster, &[&["--namespace", NAMESPACE], args].concat()).await
     }
 
-    async fn get(&self, object: &str, path: &str) -> Result<String> {
+    pub(super) async fn get(&self, object: &str, path: &str) -> Result<String> {
         self.kubectl(&["get", object, &format!("--output=jsonpath={path}")]).await
     }
 
@@ -103,13 +104,16 @@ impl MeshNamespace<'_> {
     }
 
     async fn expect_response(&self, pod: &str, host: &str, prefix: &str) -> Result<()> {
-        until_true(&format!("{pod} reaches {host}"), POD_START_TIMEOUT, async || {
+        let reached = until_true(&format!("{pod} reaches {host}"), POD_START_TIMEOUT, async || {
             let response = self.call(pod, host).await?;
             ensure!(response.starts_with(prefix), "the response is {response:?}");
             Ok(true)
         })
-        .await
-        .map(drop)
+        .await;
+        let Err(error) = reached else { return Ok(()) };
+        // Any pod may answer for a Service, so the first one stands for all.
+        let server = prefix.strip_prefix("secret of ").filter(|_| prefix != MESHED_MARKER).unwrap_or("db-0");
+        bail!("{error:#}; {}", describe_failed_call(self, pod, host, server).await)
     }
 }
 
