@@ -246,6 +246,7 @@ mod tests {
             peer,
             application: None,
             opaque_to: None,
+            plaintext_port: None,
             access: None,
             is_local: false,
             revoked,

@@ -1,5 +1,7 @@
 //! Access rules with methods and paths, and rate limits, at the called proxy.
 
+mod end_users;
+
 use super::identity_header::{connect_plaintext, enable_identity_header_of};
 use super::*;
 use crate::authz::mtls::MtlsMode;
@@ -310,17 +312,23 @@ async fn plaintext_caller_gets_only_the_rules_that_name_no_caller() {
     assert_eq!(audit_report(&mesh.pods[0].proxy), [(LOCALHOST.to_string(), false, 1)]);
 }
 
+/// Connects to a pod without a sidecar.
+async fn connect_through_gateway(app: &RawApp, pod: TargetItem) -> (ProxyChain, RawConn) {
+    let mut chain = ProxyChain::to(app.address).await;
+    chain.gateway.apply(vec![inbound(vec![pod], &["east"])]);
+    let via = by_gateway("west", Tier::Remote, chain.gateway_address, &[chain.west.id("sealane/gateway")]);
+    chain.client.apply(vec![outbound(vec![via])]);
+    let client = RawConn::new(TcpStream::connect(chain.entry).await.unwrap());
+    (chain, client)
+}
+
 #[tokio::test]
 async fn gateway_enforces_for_a_pod_without_a_sidecar() {
     let mut app = RawApp::start().await;
-    let mut chain = ProxyChain::to(app.address).await;
     let access = policy(PolicyMode::Enforce, vec![rule(app.address, &[], "/public/*")]);
     let own =
         TargetItem { access, rate_limit: Some(rate_limit(1, 0)), ..target(ENDPOINT, None, app.address) };
-    chain.gateway.apply(vec![inbound(vec![own], &["east"])]);
-    let via = by_gateway("west", Tier::Remote, chain.gateway_address, &[chain.west.id("sealane/gateway")]);
-    chain.client.apply(vec![outbound(vec![via])]);
-    let mut client = RawConn::new(TcpStream::connect(chain.entry).await.unwrap());
+    let (_chain, mut client) = connect_through_gateway(&app, own).await;
     assert_denied(&mut client, ADMIN).await;
     let head = first_refusal(&mut client, &mut app).await;
     assert!(head.contains("ratelimit.requestspersecond of trafficpolicy shop/limits"), "{head}");
