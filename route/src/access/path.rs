@@ -186,13 +186,17 @@ fn is_delimiter(byte: &u8) -> bool {
     matches!(byte, b';' | b'?' | b'#' | 0)
 }
 
+/// Whether some servers trim or drop this byte. 0x85 and 0xA0 are white space in Latin-1.
+fn is_blank(byte: &u8) -> bool {
+    matches!(byte, 0..=b' ' | b'+' | 0x85 | 0xa0)
+}
+
 /// A decoded segment without what some servers ignore: parameters, blanks, trailing dots and case.
 fn name_bytes(segment: &[u8]) -> impl Iterator<Item = u8> {
-    let is_blank = |byte: &u8| matches!(byte, 0..=b' ' | b'+');
     let name = &segment[segment.iter().take_while(|byte| is_blank(byte)).count()..];
     let name = name.split(is_delimiter).next().unwrap_or_default();
     let ignored = name.iter().rev().take_while(|byte| is_blank(byte) || **byte == b'.').count();
-    name[..name.len() - ignored].iter().filter(move |byte| !is_blank(byte)).map(u8::to_ascii_lowercase)
+    name[..name.len() - ignored].iter().filter(|byte| !is_blank(byte)).map(u8::to_ascii_lowercase)
 }
 
 /// Whether a server may read a decoded segment as `..`. Some cut it at a delimiter, and some drop blanks and further dots.
@@ -203,7 +207,7 @@ fn is_parent_segment(segment: &[u8]) -> bool {
             b'.' => dots += 1,
             b';' | b'?' | b'#' => break,
             0 if dots >= 2 => break,
-            0..=b' ' | b'+' => {}
+            _ if is_blank(byte) => {}
             _ => return false,
         }
     }
@@ -232,6 +236,8 @@ fn trailing_escape(bytes: &[u8]) -> Option<(usize, u8)> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     match *bytes {
         [.., lead @ (0xc0 | 0xc1), last @ 0x80..0xc0] => Some((2, ((lead & 1) << 6) | (last & 0x3f))),
+        [.., 0xc2, 0x85 | 0xa0] => Some((2, b' ')),
+        [.., 0xef, 0xbb, 0xbf] => Some((3, b' ')),
         // Unicode's case mappings turn four other letters into ASCII: two forms of I, the long S and the Kelvin sign.
         [.., 0xc4, 0xb0 | 0xb1] => Some((2, b'i')),
         [.., 0xc5, 0xbf] => Some((2, b's')),
