@@ -4,8 +4,9 @@ use crate::key_set::{KeySet, is_supported};
 use jsonwebtoken::{Algorithm, TokenData};
 use sealane_core::time::Millis;
 use sealane_route::access::{Claims, TokenError};
-use serde_json::Value;
+use serde::Deserialize;
 use std::fmt;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The largest token.
@@ -33,10 +34,16 @@ pub struct Token {
     text: Box<str>,
     algorithm: Algorithm,
     key_id: Option<String>,
-    claims: Claims,
-    /// `exp` and `nbf`, in seconds since 1970.
-    expires: Option<f64>,
-    not_before: Option<f64>,
+    registered: RegisteredClaims,
+    claims: OnceLock<Claims>,
+}
+
+/// The claims that are checked before the signature. Times are in seconds since 1970.
+#[derive(Deserialize)]
+struct RegisteredClaims {
+    iss: Option<String>,
+    exp: Option<f64>,
+    nbf: Option<f64>,
 }
 
 /// A token is a secret.
@@ -53,7 +60,7 @@ impl Token {
     /// Fails if it is malformed, requires an extension, or names an unsupported algorithm.
     pub fn parse(text: &[u8]) -> Result<Self, TokenError> {
         let text = str::from_utf8(text).map_err(|_| TokenError::Malformed)?;
-        let TokenData::<Claims> { header, claims } =
+        let TokenData { header, claims: registered } =
             jsonwebtoken::dangerous::insecure_decode(text).map_err(|_| TokenError::Malformed)?;
         if header.crit.is_some() {
             return Err(TokenError::Malformed);
@@ -61,17 +68,12 @@ impl Token {
         if !is_supported(header.alg) {
             return Err(TokenError::Algorithm);
         }
-        let time = |name| {
-            claims.get(name).map(|time: &Value| time.as_f64().ok_or(TokenError::Malformed)).transpose()
-        };
-        let (expires, not_before) = (time("exp")?, time("nbf")?);
         Ok(Token {
             text: text.into(),
             algorithm: header.alg,
             key_id: header.kid,
-            claims,
-            expires,
-            not_before,
+            registered,
+            claims: OnceLock::new(),
         })
     }
 
@@ -81,10 +83,19 @@ impl Token {
         self.text.as_bytes()
     }
 
-    /// The claims.
+    /// The value of `iss`.
+    #[must_use]
+    pub fn issuer(&self) -> Option<&str> {
+        self.registered.iss.as_deref()
+    }
+
+    /// All claims. Call it only for a verified token: the parsed form can be a hundred times as large as the text.
     #[must_use]
     pub fn claims(&self) -> &Claims {
-        &self.claims
+        // A payload that is no JSON object has no audience, so it satisfies no rule.
+        self.claims.get_or_init(|| {
+            jsonwebtoken::dangerous::insecure_decode_claims(self.as_bytes()).unwrap_or_default()
+        })
     }
 
     /// Checks the signature. This is the only expensive step.
@@ -97,6 +108,8 @@ impl Token {
         for key in keys.candidates(self.key_id.as_deref(), self.algorithm).take(MAX_TRIED_KEYS) {
             match jsonwebtoken::crypto::verify(signature, message.as_bytes(), key, self.algorithm) {
                 Ok(true) => return Ok(()),
+                // Without a key ID, a bad signature looks the same as a new key.
+                _ if self.key_id.is_none() => {}
                 Ok(false) | Err(_) => error = TokenError::Signature,
             }
         }
@@ -109,7 +122,7 @@ impl Token {
     /// Fails if the token has no expiry, or is not valid at this time.
     pub fn check_lifetime(&self, now: Millis) -> Result<(), TokenError> {
         let (now, skew) = (Duration::from_millis(now.0).as_secs_f64(), MAX_CLOCK_SKEW.as_secs_f64());
-        match (self.expires, self.not_before) {
+        match (self.registered.exp, self.registered.nbf) {
             (None, _) => Err(TokenError::NoExpiry),
             (Some(expires), _) if now - skew >= expires => Err(TokenError::Expired),
             (_, Some(not_before)) if now + skew < not_before => Err(TokenError::NotYetValid),

@@ -2,7 +2,7 @@
 //!
 //! A cached token is checked without waiting. Any other needs a signature verification, which costs more CPU than a whole request.
 //! Verifications therefore wait in one queue for each caller, and each lets the other tasks run first. A flood of bad tokens then
-//! delays only the new tokens of its own caller, and no valid token is refused because of it.
+//! delays only the new tokens of its own caller.
 
 mod cache;
 
@@ -11,7 +11,7 @@ use cache::{CachedToken, TokenCache};
 use sealane_core::time::Millis;
 use sealane_http::PeerBucket;
 use sealane_jwt::{Token, bearer_token};
-use sealane_route::access::{TokenError, TokenRule};
+use sealane_route::access::{PolicyMode, TokenError, TokenRule};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Mutex;
 
@@ -43,47 +43,84 @@ impl TokenVerifier {
         RequestToken { token, received: now, verified: Vec::new(), unverified: None }
     }
 
-    /// Runs the verification that a token needs. A token with an unknown key first waits for a refresh of the key set.
+    /// Runs the verification that a token needs. If the result is enforced, a token whose key is missing waits for a fetch.
     pub(crate) async fn verify(
         &self,
         mut request: RequestToken,
         store: &KeyStore,
         caller: PeerBucket,
+        mode: PolicyMode,
     ) -> RequestToken {
-        let (Some(id), Ok(token)) = (request.unverified.take(), &request.token) else { return request };
-        let attempt = || async {
-            let queues = self.queues.get_or_init(|| (0..=u8::MAX).map(|_| Mutex::new(())).collect());
-            let _first_in_queue = queues[caller.index()].lock().await;
-            tokio::task::yield_now().await;
-            let keys = store.get(&id, request.received).ok_or(TokenError::NoKeys)?;
-            token.verify(&id, &keys).map(|()| self.cache.insert(token))
-        };
-        let mut result = attempt().await;
-        // A bad signature causes a refresh too, because some issuers rotate keys without IDs.
+        let Some(id) = request.unverified.take() else { return request };
+        let mut result = self.verify_in_turn(&mut request, &id, store, caller).await;
+        // A bad signature causes a refresh too, because some issuers reuse a key ID.
         if let Some(refresh) = result.err().and_then(|_| store.refresh(&id))
-            && result == Err(TokenError::UnknownKey)
+            && mode == PolicyMode::Enforce
+            && (result == Err(TokenError::UnknownKey) || refresh.is_first_fetch)
         {
             store.wait_refreshed(&id, refresh).await;
-            result = attempt().await;
+            result = self.verify_in_turn(&mut request, &id, store, caller).await;
         }
         request.verified.push((id, result));
         request
     }
+
+    async fn verify_in_turn(
+        &self,
+        request: &mut RequestToken,
+        id: &str,
+        store: &KeyStore,
+        caller: PeerBucket,
+    ) -> Result<(), TokenError> {
+        let queues = self.queues.get_or_init(|| (0..=u8::MAX).map(|_| Mutex::new(())).collect());
+        let _first_in_queue = queues[caller.index()].lock().await;
+        tokio::task::yield_now().await;
+        let token = request.token.as_mut().map_err(|error| *error)?;
+        // A request before this one may have had the same token.
+        if let Some(cached) = self.cache.get(token.token.as_bytes()) {
+            *token = cached;
+        }
+        token.verify(id, &store.get(id, request.received).ok_or(TokenError::NoKeys)?)?;
+        self.cache.insert(token);
+        Ok(())
+    }
 }
 
 impl RequestToken {
-    /// Checks the token against a rule. If it then [needs a verification](Self::needs_verification), the error is provisional.
-    pub(crate) fn check(&mut self, rule: &TokenRule, store: &KeyStore) -> Result<(), TokenError> {
+    /// Runs all checks of a rule. The cheap ones come first, so that an expired token causes no verification and no fetch.
+    fn check_with(
+        &self,
+        rule: &TokenRule,
+        check_signature: impl FnOnce(&CachedToken) -> Result<(), TokenError>,
+    ) -> Result<(), TokenError> {
         let cached = self.token.as_ref().map_err(|error| *error)?;
-        rule.check_issuer(cached.token.claims())?;
-        if let Some((_, result)) = self.verified.iter().find(|(id, _)| *id == rule.key_set) {
-            (*result)?;
-        } else if !store.get(&rule.key_set, self.received).is_some_and(|keys| cached.is_signed_by(&keys)) {
-            self.unverified.get_or_insert_with(|| rule.key_set.clone());
-            return Err(TokenError::Signature);
+        if cached.token.issuer() != Some(&rule.issuer) {
+            return Err(TokenError::Issuer);
         }
         cached.token.check_lifetime(self.received)?;
+        check_signature(cached)?;
         rule.check_claims(cached.token.claims())
+    }
+
+    /// Checks the token against a rule. If it then [needs a verification](Self::needs_verification), the error is provisional.
+    pub(crate) fn check(&mut self, rule: &TokenRule, store: &KeyStore) -> Result<(), TokenError> {
+        let mut unverified = self.unverified.take();
+        let result =
+            self.check_with(rule, |cached| match self.verified.iter().find(|(id, _)| *id == rule.key_set) {
+                Some((_, result)) => *result,
+                None if store
+                    .get(&rule.key_set, self.received)
+                    .is_some_and(|keys| cached.is_signed_by(&keys)) =>
+                {
+                    Ok(())
+                }
+                None => {
+                    unverified.get_or_insert_with(|| rule.key_set.clone());
+                    Err(TokenError::Signature)
+                }
+            });
+        self.unverified = unverified;
+        result
     }
 
     /// Whether a rule has asked for a signature that is not verified yet.
@@ -91,15 +128,13 @@ impl RequestToken {
         self.unverified.is_some()
     }
 
-    /// Checks the token of a running upgrade against a new rule. Neither its expiry nor a key rotation ends the upgrade.
-    pub(crate) fn recheck(&self, rule: &TokenRule) -> Result<(), TokenError> {
-        let cached = self.token.as_ref().map_err(|error| *error)?;
-        rule.check_issuer(cached.token.claims())?;
-        if !cached.was_signed_by(&rule.key_set) {
-            return Err(TokenError::Signature);
-        }
-        cached.token.check_lifetime(self.received)?;
-        rule.check_claims(cached.token.claims())
+    /// Checks the token of a running upgrade against a new rule. Neither its expiry nor the issuer's key rotation ends the upgrade.
+    pub(crate) fn recheck(&self, rule: &TokenRule, store: &KeyStore) -> Result<(), TokenError> {
+        self.check_with(rule, |cached| match cached.was_signed_by(&rule.key_set) {
+            true => Ok(()),
+            false => cached
+                .verify(&rule.key_set, &store.get(&rule.key_set, self.received).ok_or(TokenError::NoKeys)?),
+        })
     }
 }
 

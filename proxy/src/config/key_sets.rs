@@ -38,6 +38,8 @@ pub(crate) struct Refresh {
     /// The set's expiry at that time. Each successful fetch moves it.
     expires_ms: Option<u64>,
     is_sent: bool,
+    /// Whether a new policy has named the set, and the agent fetches it unasked.
+    pub(crate) is_first_fetch: bool,
 }
 
 impl KeyStore {
@@ -47,13 +49,15 @@ impl KeyStore {
         sets.get(id).filter(|set| set.message.expires_ms.is_none_or(|expires| now.0 < expires))?.keys.clone()
     }
 
-    /// The key sets after a delta; `None` if it does not change them. Fetched keys stay if the agent has none or older ones, as after the
-    /// loss of its disk or a change of the replica.
+    /// The key sets after a delta; `None` if it does not change them. Fetched keys stay if the agent has none, or if a new
+    /// stream begins with older ones, as after a change of the replica.
     pub(crate) fn merged(&self, delta: &wire::ProxyDelta) -> Option<wire::KeySets> {
         let stored = self.sets.load();
         let newer = |sent: &wire::KeySet| {
             let own = stored.get(&sent.id).map(|own| &own.message);
-            own.filter(|own| sent.jwks.is_empty() || sent.expires_ms < own.expires_ms).unwrap_or(sent).clone()
+            own.filter(|own| sent.jwks.is_empty() || delta.full && sent.expires_ms < own.expires_ms)
+                .unwrap_or(sent)
+                .clone()
         };
         let sets = delta.key_sets.iter().flat_map(|sent| &sent.sets).map(newer).collect();
         (delta.key_sets.is_some() || delta.full && !stored.is_empty()).then_some(wire::KeySets { sets })
@@ -82,7 +86,19 @@ impl KeyStore {
             (message.id.clone(), StoredKeys { message, keys })
         };
         let sets: BTreeMap<_, _> = merged.sets.into_iter().map(parse).collect();
-        self.refreshes().retain(|id, _| sets.contains_key(id));
+        let mut refreshes = self.refreshes();
+        refreshes.retain(|id, refresh| {
+            sets.get(id).is_some_and(|set| set.keys.is_none() || !refresh.is_first_fetch)
+        });
+        for (id, set) in sets.iter().filter(|(id, set)| set.keys.is_none() && !before.contains_key(*id)) {
+            let first = Refresh {
+                began: Instant::now(),
+                expires_ms: set.message.expires_ms,
+                is_sent: true,
+                is_first_fetch: true,
+            };
+            refreshes.insert(id.clone(), first);
+        }
         self.sets.store(Arc::new(sets));
         self.changed.notify_waiters();
     }
@@ -98,8 +114,12 @@ impl KeyStore {
         let set = sets.get(id).filter(|set| set.message.expires_ms.is_some() || set.keys.is_none())?;
         let mut refreshes = self.refreshes();
         if refreshes.get(id).is_none_or(|last| last.began.elapsed() >= REFRESH_INTERVAL) {
-            let refresh =
-                Refresh { began: Instant::now(), expires_ms: set.message.expires_ms, is_sent: false };
+            let refresh = Refresh {
+                began: Instant::now(),
+                expires_ms: set.message.expires_ms,
+                is_sent: false,
+                is_first_fetch: false,
+            };
             refreshes.insert(id.to_owned(), refresh);
             self.refresh_wanted.notify_one();
         }

@@ -1,5 +1,5 @@
 //! Finds a rule that admits a caller for all requests, although another rule limits that caller to some methods or paths. It also
-//! finds a rule that admits, without a token or an authorizer, all the requests for which another rule requires one.
+//! finds a rule that admits all the requests of another without its token, its claims or its authorizer.
 //! Rules combine by OR, so the limit then has no effect for that caller.
 
 use super::path::PathPattern;
@@ -34,7 +34,7 @@ impl AccessPolicy {
     pub fn overlap<'a>(&self, others: impl IntoIterator<Item = &'a AccessPolicy>) -> RuleOverlap {
         let mut comparisons = 0;
         for other in others.into_iter().filter(|other| other.mode == self.mode) {
-            for (other_rule, broad) in other.allow_rules().filter(|(_, rule)| !rule.checks_credentials()) {
+            for (other_rule, broad) in other.allow_rules().filter(|(_, rule)| rule.authorizer.is_none()) {
                 let may_be_shadowed = |rule: &AccessRule| {
                     rule.checks_credentials() || broad.allows_all_requests() && !rule.allows_all_requests()
                 };
@@ -44,7 +44,10 @@ impl AccessPolicy {
                     if comparisons > MAX_COMPARISONS {
                         return RuleOverlap::Unknown;
                     }
-                    if broad.covers_requests(narrow) && narrow.shares_caller_and_port(broad) {
+                    if broad.covers_requests(narrow)
+                        && broad.needs_fewer_credentials(narrow)
+                        && narrow.shares_caller_and_port(broad)
+                    {
                         return RuleOverlap::Found { rule, other_policy: other.name.clone(), other_rule };
                     }
                 }
@@ -59,6 +62,15 @@ impl AccessRule {
         self.methods.is_empty() && (self.paths.is_empty() || self.paths.iter().any(PathPattern::matches_all))
     }
 
+    /// For a rule without an authorizer: whether it needs no token, or accepts the tokens of `other` with fewer checks.
+    fn needs_fewer_credentials(&self, other: &AccessRule) -> bool {
+        let Some(own) = &self.token else { return true };
+        other
+            .token
+            .as_ref()
+            .is_some_and(|token| own.covers(token) && (other.authorizer.is_some() || !token.covers(own)))
+    }
+
     /// Whether this rule matches every method and path of `other`.
     fn covers_requests(&self, other: &AccessRule) -> bool {
         covers(&self.methods, &other.methods, String::eq)
@@ -67,7 +79,13 @@ impl AccessRule {
     }
 
     fn item_count(&self) -> usize {
-        self.identities.len() + self.clusters.len() + self.namespaces.len() + self.ports.len()
+        let token_values =
+            self.tokens().flat_map(|token| token.claims.values().chain([&token.audiences])).map(Vec::len);
+        token_values.sum::<usize>()
+            + self.identities.len()
+            + self.clusters.len()
+            + self.namespaces.len()
+            + self.ports.len()
     }
 
     /// Trust domains are not compared with cluster names, so the answer may be true for callers that cannot exist.

@@ -33,7 +33,7 @@ pub enum TokenError {
     Algorithm,
     #[error("the token is from another issuer")]
     Issuer,
-    #[error("the issuer has no key for the token's key ID and algorithm")]
+    #[error("none of the issuer's keys fits the token")]
     UnknownKey,
     #[error("the token's signature is invalid")]
     Signature,
@@ -52,12 +52,15 @@ pub enum TokenError {
 }
 
 impl TokenRule {
-    /// Checks the issuer.
-    ///
-    /// # Errors
-    /// Fails if `iss` differs.
-    pub fn check_issuer(&self, claims: &Claims) -> Result<(), TokenError> {
-        claims.get("iss").filter(|issuer| **issuer == self.issuer).map(drop).ok_or(TokenError::Issuer)
+    /// Whether this rule accepts every token that `other` accepts.
+    pub(super) fn covers(&self, other: &TokenRule) -> bool {
+        let includes = |wide: &[String], narrow: &[String]| narrow.iter().all(|value| wide.contains(value));
+        self.issuer == other.issuer
+            && includes(&self.audiences, &other.audiences)
+            && self
+                .claims
+                .iter()
+                .all(|(name, own)| other.claims.get(name).is_some_and(|values| includes(own, values)))
     }
 
     /// Checks the audience and the rule's other claims.

@@ -1,12 +1,13 @@
 //! The cache of verified tokens. It spares only the parsing and the signature: each request checks the lifetime and the claims.
 
 use sealane_jwt::{KeySet, Token};
-use sealane_route::access::TokenError;
+use sealane_route::access::{Claims, TokenError};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// The total length of the tokens in one generation. The cache has two, and drops the older one when the newer one is full.
-const GENERATION_BYTES: usize = 1024 * 1024;
+/// The estimated memory of the tokens in one generation. The cache has two, and drops the older one when the newer one is full.
+const GENERATION_BYTES: usize = 4 * 1024 * 1024;
 /// The most key sets that one token remembers.
 const MAX_SIGNERS: usize = 16;
 
@@ -36,6 +37,9 @@ impl CachedToken {
     }
 
     pub(super) fn verify(&self, id: &str, keys: &Arc<KeySet>) -> Result<(), TokenError> {
+        if self.is_signed_by(keys) {
+            return Ok(());
+        }
         self.token.verify(keys)?;
         let mut signers = lock(&self.signers);
         signers.retain(|(own, _)| own != id);
@@ -58,12 +62,29 @@ struct Generations {
 impl Generations {
     fn insert(&mut self, cached: &Arc<CachedToken>) {
         let text = cached.token.as_bytes();
-        if self.newer_bytes + text.len() > GENERATION_BYTES {
+        let Some(key) = text.last_chunk().filter(|key| !self.newer.contains_key(*key)) else { return };
+        let bytes = 2 * text.len() + object_bytes(cached.token.claims());
+        if self.newer_bytes + bytes > GENERATION_BYTES {
             (self.older, self.newer_bytes) = (std::mem::take(&mut self.newer), 0);
         }
-        self.newer_bytes += text.len();
-        self.newer.extend(text.last_chunk().map(|key| (*key, Arc::clone(cached))));
+        self.newer_bytes += bytes;
+        self.newer.insert(*key, Arc::clone(cached));
     }
+}
+
+/// Estimates the memory of a JSON object, without its text.
+fn object_bytes(object: &Claims) -> usize {
+    const MAP_NODE_BYTES: usize = 640;
+    MAP_NODE_BYTES + object.values().map(value_bytes).sum::<usize>()
+}
+
+fn value_bytes(value: &Value) -> usize {
+    2 * size_of::<Value>()
+        + match value {
+            Value::Object(object) => object_bytes(object),
+            Value::Array(members) => members.iter().map(value_bytes).sum(),
+            _ => 0,
+        }
 }
 
 impl TokenCache {

@@ -24,7 +24,7 @@ pub(crate) fn bearer(key: &TestKey, scope: &str, expires: u64) -> String {
 /// Applies a delta with the key set of [`token_rule`].
 pub(crate) fn send_keys(store: &KeyStore, jwks: &str, expires_ms: Option<u64>) {
     let sets = vec![wire::KeySet { id: "keys".to_owned(), jwks: jwks.into(), expires_ms }];
-    let delta = wire::ProxyDelta { key_sets: Some(wire::KeySets { sets }), ..Default::default() };
+    let delta = wire::ProxyDelta { full: true, key_sets: Some(wire::KeySets { sets }), ..Default::default() };
     store.store(store.merged(&delta).unwrap());
 }
 
@@ -45,7 +45,7 @@ impl Fixture {
     async fn check_from(&self, caller: PeerBucket, header: &str, now: Millis) -> Result<(), TokenError> {
         let mut token = self.verifier.read(header.as_bytes(), now);
         if token.check(&token_rule(), &self.store).is_err() && token.needs_verification() {
-            token = self.verifier.verify(token, &self.store, caller).await;
+            token = self.verifier.verify(token, &self.store, caller, PolicyMode::Enforce).await;
             self.verifications.fetch_add(1, Ordering::Relaxed);
         }
         token.check(&token_rule(), &self.store)
@@ -77,12 +77,12 @@ async fn cached_token_ends_with_its_expiry_or_its_key_and_vouches_for_no_other()
     let of_other_namespace = TokenRule { key_set: "other".to_owned(), ..token_rule() };
     assert!(
         upgrade.check(&of_other_namespace, &proxy.store).is_err()
-            && upgrade.recheck(&of_other_namespace).is_err()
+            && upgrade.recheck(&of_other_namespace, &proxy.store).is_err()
     );
 
     send_keys(&proxy.store, &TestKey::generate("EdDSA", "new").jwks(), Some(7_000_000));
     assert_eq!(proxy.check(&header, NOW).await, Err(TokenError::UnknownKey));
-    assert_eq!(upgrade.recheck(&token_rule()), Ok(()));
+    assert_eq!(upgrade.recheck(&token_rule(), &proxy.store), Ok(()));
 }
 
 #[tokio::test]
@@ -110,6 +110,19 @@ async fn first_token_with_a_new_key_passes_and_unknown_keys_cause_one_refresh() 
     assert_eq!(proxy.store.next_refresh().now_or_never(), None);
 }
 
+#[tokio::test(start_paused = true)]
+async fn token_waits_for_the_first_fetch_of_a_new_key_set_and_an_expired_one_for_nothing() {
+    let (proxy, key) = (Fixture::default(), TestKey::generate("EdDSA", "a"));
+    send_keys(&proxy.store, "", None);
+    assert_eq!(proxy.check(&bearer(&key, "write", 1), NOW).now_or_never(), Some(Err(TokenError::Expired)));
+    let agent = async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        send_keys(&proxy.store, &key.jwks(), Some(6_000_000));
+    };
+    let header = bearer(&key, "write", 2000);
+    assert_eq!(tokio::join!(proxy.check(&header, NOW), agent).0, Ok(()));
+}
+
 #[tokio::test]
 async fn flood_of_bad_tokens_does_not_queue_before_another_callers_token() {
     let (proxy, key) = Fixture::with_key();
@@ -131,8 +144,8 @@ async fn cache_evicts_only_unused_tokens() {
     let (proxy, key) = Fixture::with_key();
     let large = |number: u64| bearer(&key, &format!("write {}", "a".repeat(11_000)), 2000 + number);
     let used = bearer(&key, "write", 2000);
-    for number in (0..150).chain([0]) {
+    for number in (0..300).chain([0]) {
         assert_eq!([proxy.check(&large(number), NOW).await, proxy.check(&used, NOW).await], [Ok(()); 2]);
     }
-    assert_eq!(proxy.verifications(), 152);
+    assert_eq!(proxy.verifications(), 302);
 }

@@ -4,9 +4,11 @@
 //! last known rate limit stays.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
+use crate::authz::mtls::MtlsMode;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimiter;
 use crate::authz::token::RequestToken;
+use crate::config::key_sets::KeyStore;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
@@ -17,7 +19,8 @@ use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_http::{PeerBucket, ProxyError};
 use sealane_route::access::{
-    AuthorizerCall, CallerIdentity, Denial, PolicyMode, RequestDecision, RequestRules, TokenError,
+    AccessDecision, AuthorizerCall, CallerIdentity, Denial, PolicyMode, RequestDecision, RequestRules,
+    TokenError,
 };
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -59,6 +62,8 @@ struct EnforcerState {
 /// What applies to one caller's requests under one configuration.
 #[derive(Default)]
 pub(super) struct CallerPolicy {
+    /// Why the policies now deny the whole connection. Its requests are refused until it is revoked.
+    pub(super) connection_denials: Vec<Denial>,
     pub(super) rules: Option<RequestRules>,
     pub(super) limiter: Option<Arc<RateLimiter>>,
     /// Whether the proxy must see every request on this connection.
@@ -77,7 +82,7 @@ pub(super) struct UpgradeRequest {
 
 impl UpgradeRequest {
     /// An authorizer is not asked again. The upgrade ends if another one would now decide.
-    fn is_allowed_by(&self, rules: &RequestRules) -> bool {
+    fn is_allowed_by(&self, rules: &RequestRules, keys: &KeyStore) -> bool {
         let enforced = |call: &Option<AuthorizerCall>| {
             let authorizer = &call.as_ref().filter(|call| call.mode == PolicyMode::Enforce)?.authorizer;
             Some((
@@ -88,7 +93,7 @@ impl UpgradeRequest {
             ))
         };
         let token = self.token.as_ref().ok_or(TokenError::Missing);
-        let decision = rules.decide(&self.method, &self.path, |rule| token?.recheck(rule));
+        let decision = rules.decide(&self.method, &self.path, |rule| token?.recheck(rule, keys));
         decision.denied.is_empty()
             && enforced(&decision.authorizer).is_none_or(|now| Some(now) == enforced(&self.authorizer))
     }
@@ -96,9 +101,9 @@ impl UpgradeRequest {
 
 impl CallerPolicy {
     /// Whether a tunnel may stay open. One that began without an upgrade can carry anything.
-    fn allows_tunnel(&self, upgrade: Option<&UpgradeRequest>) -> bool {
+    fn allows_tunnel(&self, upgrade: Option<&UpgradeRequest>, keys: &KeyStore) -> bool {
         match upgrade {
-            Some(upgrade) => self.rules.as_ref().is_none_or(|rules| upgrade.is_allowed_by(rules)),
+            Some(upgrade) => self.rules.as_ref().is_none_or(|rules| upgrade.is_allowed_by(rules, keys)),
             None => !self.accepts_only_http,
         }
     }
@@ -154,7 +159,9 @@ impl PolicyEnforcer {
     /// The state for the current configuration.
     fn current(&self) -> MutexGuard<'_, EnforcerState> {
         let (snapshot, mut state) = (self.context.current.load(), self.lock());
-        if self.probe.is_none() && state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
+        // Strict mode is about to end a plaintext connection. Its rules stay meanwhile, because an invalid policy has none.
+        let keeps_policy = self.probe.is_some() || self.caller.is_none() && snapshot.mtls == MtlsMode::Strict;
+        if !keeps_policy && state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
             state.snapshot = Arc::downgrade(&snapshot);
             let last_known = state.policy.limiter.as_ref().map(|limiter| Arc::clone(&limiter.limit));
             let rate_limit = self.scope.rate_limit(&snapshot, self.application, last_known.as_ref());
@@ -166,14 +173,20 @@ impl PolicyEnforcer {
     fn set_policy(&self, state: &mut EnforcerState, policy: PortPolicy<'_>) {
         let port = self.application.port();
         let rules = policy.access.request_rules(self.caller.as_ref(), port);
-        let accepts_only_http = policy.accepts_only_http(port);
+        let decision = match &self.caller {
+            Some(caller) => policy.access.decide(caller, port),
+            None => policy.access.decide_plaintext(port),
+        };
+        let connection_denials =
+            if let AccessDecision::Denied(denials) = decision { denials } else { Vec::new() };
+        let accepts_only_http = policy.accepts_only_http(port) || !connection_denials.is_empty();
         let limiter = policy.rate_limit.map(|limit| {
             // A sidecar serves one pod, whose addresses share the limit. A gateway's own identity is no caller.
             let is_sidecar = self.context.identity.current().spiffe_id.caller().is_some();
             let key = if is_sidecar { (Ipv4Addr::UNSPECIFIED, port).into() } else { self.application };
             self.context.rate_limiters.get(key, limit, Instant::now().into_std())
         });
-        state.policy = Arc::new(CallerPolicy { rules, limiter, accepts_only_http });
+        state.policy = Arc::new(CallerPolicy { connection_denials, rules, limiter, accepts_only_http });
     }
 
     /// The caller's SPIFFE ID; `None` for a plaintext caller.
@@ -215,7 +228,7 @@ impl PolicyEnforcer {
     /// Waits until the policies would no longer accept a tunnel that began with this upgrade, or without one.
     pub(super) async fn wait_tunnel_denied(&self, upgrade: Option<UpgradeRequest>) {
         let mut changes = self.context.current.changes();
-        while self.current().policy.allows_tunnel(upgrade.as_ref()) {
+        while self.current().policy.allows_tunnel(upgrade.as_ref(), &self.context.current.key_sets) {
             if changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

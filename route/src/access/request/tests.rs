@@ -159,6 +159,17 @@ fn only_a_wider_rule_without_a_token_shadows_one_with_a_token() {
     }
 }
 
+#[test]
+fn same_token_without_the_claim_or_the_authorizer_shadows() {
+    let same = with_token(admin(), "good");
+    let mut with_claim = same.clone();
+    Arc::make_mut(with_claim.token.as_mut().unwrap()).claims.insert("role".to_owned(), texts(&["admin"]));
+    for (narrow, shadows) in [(with_claim, true), (with_authorizer(same.clone(), 1), true), (same, false)] {
+        let own = policy("a/p", Enforce, vec![narrow, with_token(http_rule(&[], &[], &[]), "good")]);
+        assert_eq!(own.overlap([&*own]) != RuleOverlap::None, shadows, "{own:?}");
+    }
+}
+
 fn any_rule() -> impl Strategy<Value = AccessRule> {
     let some = |items: Vec<&'static str>| proptest::sample::subsequence(items, 0..=2);
     let lists = (some(vec!["shop", "pay"]), some(vec!["GET", "PUT"]), some(vec!["/a/*", "/a/b", "/b", "/*"]));

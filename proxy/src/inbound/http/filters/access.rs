@@ -8,7 +8,7 @@ use crate::inbound::http::dispatch::InboundDispatch;
 use crate::inbound::http::enforcer::{CallerPolicy, PolicyEnforcer, UpgradeRequest};
 use futures::future::BoxFuture;
 use sealane_http::{FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestFilter};
-use sealane_route::access::RequestDecision;
+use sealane_route::access::{DenialCause, PolicyMode, RequestDecision};
 use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
 use std::sync::Arc;
@@ -36,6 +36,10 @@ impl<'a> AccessFilter<'a> {
         cx: &mut Context<'_>,
     ) -> Poll<(RequestDecision, Option<RequestToken>)> {
         let rules = match &self.policy.rules {
+            _ if !self.policy.connection_denials.is_empty() => {
+                let denied = self.policy.connection_denials.clone();
+                return Poll::Ready((RequestDecision { denied, ..RequestDecision::default() }, None));
+            }
             None => return Poll::Ready((RequestDecision::default(), None)),
             Some(rules) if is_tunnel => return Poll::Ready((rules.decide_opaque(), None)),
             Some(rules) => rules,
@@ -50,12 +54,19 @@ impl<'a> AccessFilter<'a> {
             let decision = rules.decide(request.method(), request.path(), |rule| {
                 token.get_or_insert_with(read).check(rule, keys)
             });
-            let Some(unverified) = token.take_if(|token| token.needs_verification()) else {
+            let is_final =
+                decision.denied.first().is_some_and(|denial| denial.cause == DenialCause::DenyRule);
+            let Some(unverified) = token.take_if(|token| token.needs_verification() && !is_final) else {
                 self.verification = None;
                 return Poll::Ready((decision, token));
             };
+            let mode = match &decision.authorizer {
+                Some(call) => call.mode,
+                None if decision.denied.is_empty() => PolicyMode::Audit,
+                None => PolicyMode::Enforce,
+            };
             self.verification =
-                Some(Box::pin(verifier.verify(unverified, keys, self.enforcer.token_queue())));
+                Some(Box::pin(verifier.verify(unverified, keys, self.enforcer.token_queue(), mode)));
         }
     }
 }

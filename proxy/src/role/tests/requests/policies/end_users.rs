@@ -53,6 +53,16 @@ async fn denied_path_is_refused_for_plaintext_callers_too_and_names_its_rule() {
 }
 
 #[tokio::test]
+async fn policy_that_becomes_invalid_admits_no_request_before_the_connection_is_revoked() {
+    let (mut mesh, mut app) = unmeshed(MultiplexMode::Sessions).await;
+    set_rule(&mut mesh, PolicyMode::Enforce, deny(rule(app.address, &[], "/admin/*"), Vec::new()));
+    let mut client = mesh.connect().await;
+    assert_allowed(&mut client, &mut app, PUBLIC).await;
+    set_rule(&mut mesh, PolicyMode::Enforce, AccessRule::deny_all());
+    assert_refused(&mut client, ADMIN, 403, "the policy is invalid").await;
+}
+
+#[tokio::test]
 async fn denied_namespace_loses_its_connections_and_so_does_a_plaintext_caller() {
     let (mut mesh, mut app) = unmeshed(MultiplexMode::Sessions).await;
     watch_revocations(&mesh, Duration::from_secs(3600));
