@@ -3,12 +3,14 @@
 //! Invariant: an invalid policy admits no caller and rejects plaintext.
 
 mod header;
+mod key_source;
 mod raw;
 mod rule;
 mod selector;
 mod subject;
 
 pub use header::header_errors;
+pub use key_source::KeySource;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
 pub use subject::PolicySubject;
@@ -16,6 +18,7 @@ pub use subject::PolicySubject;
 use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_route::access::{AccessPolicy, AccessTable, PolicyMode};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -63,6 +66,8 @@ pub struct IndexedPolicy {
     pub selector: PodSelector,
     /// The rules that allow callers of the selected pods; `None` if the policy restricts no caller.
     pub access: Option<Arc<AccessPolicy>>,
+    /// The sources of the keys that the rules need, by `TokenRule::key_set`.
+    pub key_sources: BTreeMap<String, KeySource>,
     /// The mTLS mode, if the policy sets one.
     pub mtls: Option<PodMtlsMode>,
     /// Validation errors, for the policy's author.

@@ -432,6 +432,7 @@ async fn strict_mtls_persists_after_pod_deletion() {
     let policy = IndexedPolicy {
         selector: Default::default(),
         access: None,
+        key_sources: Default::default(),
         mtls: Some(PodMtlsMode::Strict),
         errors: vec![],
         generation: None,

@@ -10,6 +10,7 @@ use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// An AccessPolicy. The agent owns its status and does not read it here.
@@ -69,6 +70,7 @@ impl IndexedPolicy {
         let policy = IndexedPolicy {
             selector,
             access: rules.map(access).map(Arc::new),
+            key_sources: BTreeMap::new(),
             mtls,
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,

@@ -69,6 +69,7 @@ fn a_policy_says_who_may_call() {
     let expected = IndexedPolicy {
         selector: serde_json::from_value(selecting("cart")).unwrap(),
         access: Some(Arc::new(AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Audit, rules })),
+        key_sources: BTreeMap::new(),
         mtls: Some(PodMtlsMode::Strict),
         errors: vec![],
         generation: Some(3),
