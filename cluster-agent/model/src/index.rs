@@ -66,7 +66,7 @@ pub use routing_objects::RoutingObjects;
 use foreign::{ForeignMeshSpec, ForeignObjects, ForeignServiceSpec, IndexedForeign};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_outage::OutageSnapshot;
-use policy::SystemNamespace;
+use policy::{AuthorizerPolicies, SystemNamespace};
 use reverse_index::ServiceReverseIndex;
 use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
@@ -311,6 +311,7 @@ pub struct ClusterIndex {
     /// Whether the node proxy is installed.
     pub node_proxy: NodeProxyInstallation,
     system: SystemNamespace,
+    authorizer_policies: AuthorizerPolicies,
     slices_of: ReverseMap<ServiceKey, SliceKey>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
     pods_at: ReverseMap<IpAddr, PodKey>,
@@ -338,6 +339,12 @@ impl ClusterIndex {
 
     /// Applies a change to the cluster index. Returns the services and object kinds that it may affect; empty for a no-op.
     pub fn apply(&mut self, change: IndexChange) -> AffectedKeys {
+        let mut affected = self.store(change);
+        self.check_authorizer_cycles(&mut affected);
+        affected
+    }
+
+    fn store(&mut self, change: IndexChange) -> AffectedKeys {
         match change {
             IndexChange::Put(part) => self.put(part),
             IndexChange::Remove(key) => self.remove(&key),

@@ -23,8 +23,16 @@ pub struct MeshChanges {
 impl ClusterIndex {
     /// Like [`ClusterIndex::apply`], and also records what the change means for meshed sidecars.
     pub fn apply_tracked(&mut self, change: IndexChange, changes: &mut MeshChanges) -> AffectedKeys {
+        let mut affected = self.store_tracked(change, changes);
+        for policy in self.check_authorizer_cycles(&mut affected) {
+            self.mark_object(&IndexedObjectKey::Policy(policy), changes);
+        }
+        affected
+    }
+
+    fn store_tracked(&mut self, change: IndexChange, changes: &mut MeshChanges) -> AffectedKeys {
         if !self.concerns_mesh(&change) {
-            return self.apply(change);
+            return self.store(change);
         }
         let key = match &change {
             IndexChange::Put(object) => object.key(),
@@ -37,7 +45,7 @@ impl ClusterIndex {
         }
         let announced = self.announced.len();
         self.mark_object(&key, changes);
-        let affected = self.apply(change);
+        let affected = self.store(change);
         self.mark_object(&key, changes);
         if !matches!(key, IndexedObjectKey::Policy(_)) {
             self.mark_cluster_ips(&affected.services, changes);

@@ -1,15 +1,22 @@
 //! AccessPolicies (`sealane.dev/v1alpha1`): who may call which pods, and whether callers have to encrypt.
 //!
-//! Invariant: an invalid policy admits no caller and rejects plaintext.
+//! Invariant: an invalid policy admits no caller and rejects plaintext. If it may hold a deny, it denies every caller.
 
+mod authorizer;
+mod authorizer_cycles;
+mod fields;
 mod header;
+mod invalid;
 mod key_source;
 mod raw;
 mod rule;
 mod selector;
 mod subject;
+mod token;
 
+pub(super) use authorizer_cycles::AuthorizerPolicies;
 pub use header::header_errors;
+pub use invalid::resembles_deny_key;
 pub use key_source::KeySource;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
@@ -17,7 +24,7 @@ pub use subject::PolicySubject;
 
 use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};
 use sealane_core::name::{Namespace, ServiceKey};
-use sealane_route::access::{AccessPolicy, AccessTable, PolicyMode};
+use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PolicyMode};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -60,11 +67,11 @@ pub enum PodMtlsMode {
 }
 
 /// The fields of an AccessPolicy that the agent uses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexedPolicy {
     /// Selects the pods that the policy applies to, in its namespace or in the whole cluster.
     pub selector: PodSelector,
-    /// The rules that allow callers of the selected pods; `None` if the policy restricts no caller.
+    /// The rules that allow or deny callers of the selected pods; `None` if the policy restricts no caller.
     pub access: Option<Arc<AccessPolicy>>,
     /// The sources of the keys that the rules need, by `TokenRule::key_set`.
     pub key_sources: BTreeMap<String, KeySource>,
@@ -90,7 +97,11 @@ impl IndexedPolicy {
         self.access.as_ref().map(|access| access.mode)
     }
 
-    /// Whether a rule names methods or paths.
+    fn rules(&self) -> &[AccessRule] {
+        self.access.as_ref().map_or(&[], |access| &access.rules)
+    }
+
+    /// Whether a rule depends on requests.
     #[must_use]
     pub fn has_http_rules(&self) -> bool {
         self.access.as_deref().is_some_and(AccessPolicy::has_http_rules)
@@ -164,16 +175,23 @@ impl ClusterIndex {
         policies.filter_map(|(_, policy)| policy.access.clone()).collect()
     }
 
-    /// The policies for a pod whose labels are unknown. An enforced policy with a selector may apply, so it counts without its rules.
+    /// The policies for a pod whose labels are unknown. An enforced policy with a selector may apply, so its deny rules count,
+    /// and its allow rules match no caller.
     pub(crate) fn access_to_unknown_pod(&self, namespace: &Namespace) -> AccessTable {
         let possible = |(_, policy): (_, &IndexedPolicy)| {
             let access = policy.access.clone()?;
             if policy.selector.is_empty() {
                 return Some(access);
             }
-            let without_rules =
-                AccessPolicy { name: access.name.clone(), mode: access.mode, rules: Vec::new() };
-            (access.mode == PolicyMode::Enforce).then(|| Arc::new(without_rules))
+            // No caller has an empty identity. Replacing the allow rules keeps the policy an allowlist, and the rules' positions.
+            let restricted = |rule: &AccessRule| match rule.is_deny() {
+                true => rule.clone(),
+                false => AccessRule::for_identities(vec![String::new()]),
+            };
+            let rules =
+                if policy.may_deny() { access.rules.iter().map(restricted).collect() } else { Vec::new() };
+            let restricted = AccessPolicy { name: access.name.clone(), mode: access.mode, rules };
+            (access.mode == PolicyMode::Enforce).then(|| Arc::new(restricted))
         };
         self.selecting(namespace, Some(&PodLabels::unknown())).into_iter().filter_map(possible).collect()
     }
@@ -206,16 +224,25 @@ impl ClusterIndex {
         winner.map(|(key, _, mtls)| (key, mtls))
     }
 
-    pub(super) fn put_policy(&mut self, key: PolicyKey, policy: IndexedPolicy) -> AffectedKeys {
-        if self.policies.get(&key) == Some(&policy) {
+    pub(super) fn put_policy(&mut self, key: PolicyKey, mut policy: IndexedPolicy) -> AffectedKeys {
+        let previous = self.authorizer_policies.get(&key).or_else(|| self.policies.get(&key));
+        // The mistake may be what removed the deny.
+        if let Some(mode) = policy.mode().filter(|_| !policy.errors.is_empty())
+            && previous.is_some_and(IndexedPolicy::may_deny)
+        {
+            policy.deny_all(&key, mode);
+        }
+        if previous == Some(&policy) {
             return AffectedKeys::default();
         }
+        self.authorizer_policies.set(&key, Some(&policy));
         let touched = self.affected_by_policy(&key);
         self.policies.insert(key, policy);
         touched
     }
 
     pub(super) fn remove_policy(&mut self, key: &PolicyKey) -> AffectedKeys {
+        self.authorizer_policies.set(key, None);
         if self.policies.remove(key).is_none() {
             return AffectedKeys::default();
         }

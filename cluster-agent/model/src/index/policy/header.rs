@@ -1,7 +1,7 @@
 //! Validates the parts of an AccessPolicy outside its spec. An error in them may be a misspelled or misplaced line that was
 //! meant to restrict access.
 
-use super::rule::NO_VALUE_ERROR;
+use super::fields::NO_VALUE_ERROR;
 use crate::index::{FieldError, FieldErrors};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value};

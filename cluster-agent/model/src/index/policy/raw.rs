@@ -1,16 +1,17 @@
 //! Parses user-written AccessPolicies. An API server rejects most of these errors, but manifest files may contain anything.
 
+use super::fields::{MAX_LIST_ITEMS, NO_VALUE_ERROR};
 use super::header::misplaced_labels;
-use super::rule::{MAX_LIST_ITEMS, NO_VALUE_ERROR, parse_rule};
+use super::invalid::may_hold_deny;
+use super::rule::RuleParser;
 use super::{IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey};
 use crate::index::last_applied::spec_with_nulls;
-use crate::index::{FieldError, FieldErrors, describe_parse_error, name_of, namespace_of};
+use crate::index::{FieldError, FieldErrors, describe_parse_error, millis, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// An AccessPolicy. The agent owns its status and does not read it here.
@@ -30,9 +31,6 @@ pub struct AccessPolicyObject {
 }
 
 impl IndexedPolicy {
-    /// The suffix of every error that makes a policy invalid.
-    pub const INVALID_POLICY_SUFFIX: &str = "; until this is corrected the policy admits nobody";
-
     /// Reduces a policy. Any invalid field is reported and makes the policy deny all callers.
     ///
     /// # Errors
@@ -43,7 +41,9 @@ impl IndexedPolicy {
     ) -> Result<(PolicyKey, Self), FieldError> {
         let meta = object.metadata;
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
-        let mut spec = PolicySpecParser::of(object.spec.map(|stored| spec_with_nulls(&meta, stored)));
+        let written = object.spec.map(|stored| spec_with_nulls(&meta, stored)).unwrap_or_default();
+        let may_hold_deny = may_hold_deny(&written, &object.header_flaws);
+        let mut spec = PolicySpecParser::of(written);
         // The default `mode`, `Enforce`, is the strictest one, so a `null` mode is safe to treat as unset.
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
@@ -58,25 +58,26 @@ impl IndexedPolicy {
             ("Audit", PodMtlsMode::Audit),
             ("Strict", PodMtlsMode::Strict),
         ];
-        let mut mtls = spec.take_enum("mtls", mtls_modes, PodMtlsMode::Strict);
-        let mut rules = spec.rules();
+        let mtls = spec.take_enum("mtls", mtls_modes, PodMtlsMode::Strict);
+        let mut rule_parser = RuleParser::new(&key.namespace, millis(meta.creation_timestamp));
+        let rules = spec.rules(&mut rule_parser);
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
-        if !found.is_empty() {
-            rules = Some(Vec::new());
-            mtls = Some(PodMtlsMode::Strict);
-        }
-        let access =
-            |rules| AccessPolicy { name: key.to_string(), mode: mode.unwrap_or(PolicyMode::Enforce), rules };
-        let policy = IndexedPolicy {
+        let mode = mode.unwrap_or(PolicyMode::Enforce);
+        let access = |rules| AccessPolicy { name: key.to_string(), mode, rules };
+        let mut policy = IndexedPolicy {
             selector,
             access: rules.map(access).map(Arc::new),
-            key_sources: BTreeMap::new(),
+            key_sources: rule_parser.key_sources,
             mtls,
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
         };
+        if !found.is_empty() {
+            policy.invalidate(&key, mode, may_hold_deny);
+        }
+        let note = if may_hold_deny && mode == PolicyMode::Enforce { Self::DENY_ALL_NOTE } else { "" };
         field_errors.extend(found.into_iter().map(|FieldError { field, reason }| {
-            FieldError::new(field, format!("{reason}{}", IndexedPolicy::INVALID_POLICY_SUFFIX))
+            FieldError::new(field, format!("{reason}{note}{}", IndexedPolicy::INVALID_POLICY_SUFFIX))
         }));
         Ok((key, policy))
     }
@@ -89,11 +90,11 @@ struct PolicySpecParser {
 }
 
 impl PolicySpecParser {
-    fn of(spec: Option<Value>) -> Self {
+    fn of(spec: Value) -> Self {
         match spec {
-            None | Some(Value::Null) => PolicySpecParser { fields: Map::new(), errors: FieldErrors::new() },
-            Some(Value::Object(fields)) => PolicySpecParser { fields, errors: FieldErrors::new() },
-            Some(_) => {
+            Value::Null => PolicySpecParser { fields: Map::new(), errors: FieldErrors::new() },
+            Value::Object(fields) => PolicySpecParser { fields, errors: FieldErrors::new() },
+            _ => {
                 let flaw = FieldError::new("spec", "must be an object with fields");
                 PolicySpecParser { fields: Map::new(), errors: vec![flaw] }
             }
@@ -182,7 +183,7 @@ impl PolicySpecParser {
         Some(matched.map_or(strictest, |(_, value)| *value))
     }
 
-    fn rules(&mut self) -> Option<Vec<AccessRule>> {
+    fn rules(&mut self, parser: &mut RuleParser<'_>) -> Option<Vec<AccessRule>> {
         let written = self.take::<Option<Vec<Value>>>("rules")?;
         if written.is_empty() || written.len() > MAX_LIST_ITEMS {
             let reason = format!("has {} rules; it must have 1 to {MAX_LIST_ITEMS}", written.len());
@@ -190,8 +191,8 @@ impl PolicySpecParser {
             return None;
         }
         let mut rules = Vec::new();
-        for (at, value) in written.into_iter().enumerate() {
-            match parse_rule(&format!("spec.rules[{at}]"), value) {
+        for (at, value) in written.iter().enumerate() {
+            match parser.parse(format!("spec.rules[{at}]"), value) {
                 Ok(rule) => rules.push(rule),
                 Err(flaw) => self.errors.push(flaw),
             }

@@ -1,128 +1,186 @@
-//! Parses one rule of an AccessPolicy.
+//! Parses the rules of an AccessPolicy.
 //!
-//! A rule with methods or paths has all its fields inside `http`. A CRD that does not know `http` prunes it and leaves an
-//! empty rule, which every agent rejects. If the callers stood beside `http`, pruning would admit them for all requests.
+//! A rule with `http` or `deny` has all its fields inside that one. A CRD that does not know the field may prune it, and leaves an
+//! empty rule, which every agent rejects. If the callers stood beside it, pruning would admit them for all requests.
 
-use crate::index::{FieldError, describe_parse_error};
+use super::KeySource;
+use super::authorizer::parse_authorizer;
+use super::fields::{Fields, ValueError, port};
+use super::token::parse_token;
+use crate::index::FieldError;
 use sealane_core::name::{ClusterName, Namespace};
-use sealane_route::access::{AccessRule, PathPattern, is_method};
-use serde::Deserialize;
+use sealane_core::time::Millis;
+use sealane_route::access::{AccessRule, PathPattern, RuleAction, TokenRule, is_method};
 use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Limit on a policy's rules and on the items of each list, because every proxy stores them and scans them per connection.
-/// The CRD has the same limit.
-pub(super) const MAX_LIST_ITEMS: usize = 64;
+/// The most entries of `exceptAny`.
+const MAX_EXCEPTIONS: usize = 16;
+/// The most key sources of one policy. The agent fetches each, and sends it to every proxy that the policy applies to.
+const MAX_KEY_SOURCES: usize = 16;
+const MAX_IDENTITY_BYTES: usize = 2048;
 
-/// The error for a `null` field. A template that loops over an empty list writes `null`, which must not mean "any".
-pub(super) const NO_VALUE_ERROR: &str = "has no value; set one, or remove the field";
+pub(super) const CONNECTION_FIELDS: &[&str] = &["identities", "clusters", "namespaces", "ports"];
+pub(super) const REQUEST_FIELDS: &[&str] = &["methods", "paths"];
+pub(super) const CREDENTIAL_FIELDS: &[&str] = &["token", "authorizer"];
+const EXCEPTION_FIELDS: &[&str] = &["except", "exceptAny"];
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawAccessRule {
-    identities: Option<Vec<String>>,
-    clusters: Option<Vec<String>>,
-    namespaces: Option<Vec<String>>,
-    ports: Option<Vec<u16>>,
-    methods: Option<Vec<String>>,
-    paths: Option<Vec<String>>,
+const MISPLACED_EXCEPTION_ERROR: &str = "is a field of deny; indent it one level deeper than deny";
+const CREDENTIALS_IN_DENY_ERROR: &str =
+    "cannot be denied; write a token in except, and an authorizer in an http rule without deny";
+
+/// Parses the rules of one policy, and collects the key sources of their tokens.
+pub(super) struct RuleParser<'a> {
+    namespace: &'a Namespace,
+    policy_created: Millis,
+    pub(super) key_sources: BTreeMap<String, KeySource>,
 }
 
-/// Parses the rule at the field `path`.
-pub(super) fn parse_rule(path: &str, value: Value) -> Result<AccessRule, FieldError> {
-    if let Some(http) = value.get("http") {
-        let mut names = value.as_object().into_iter().flatten().map(|(name, _)| name);
-        return match names.find(|name| *name != "http") {
-            Some(name) => Err(FieldError::new(format!("{path}.{name}"), "is beside http; move it into http")),
-            None => parse_http_rule(&format!("{path}.http"), http.clone()),
+impl<'a> RuleParser<'a> {
+    pub(super) fn new(namespace: &'a Namespace, policy_created: Millis) -> Self {
+        RuleParser { namespace, policy_created, key_sources: BTreeMap::new() }
+    }
+
+    /// Parses the rule at the field `path`.
+    pub(super) fn parse(&mut self, path: String, value: &Value) -> Result<AccessRule, FieldError> {
+        let rule = Fields::new(path, value)?;
+        rule.forbid(EXCEPTION_FIELDS, MISPLACED_EXCEPTION_ERROR)?;
+        if let Some(deny) = sole_object(&rule, "deny")? {
+            return self.deny(&deny);
+        }
+        if let Some(http) = sole_object(&rule, "http")? {
+            return self.http_allow(&http);
+        }
+        rule.forbid(
+            &[REQUEST_FIELDS, CREDENTIAL_FIELDS].concat(),
+            "is a field of http; write the whole rule as `http: {ports, methods, paths, ...}`",
+        )?;
+        rule.allow_only(&[CONNECTION_FIELDS, &["http", "deny"]])?;
+        self.nonempty_conditions(
+            &rule,
+            "is empty; a rule for every caller is `identities: [\"*\"]`. If it had `http` or `deny`, an older CRD \
+             has dropped that: upgrade the CRDs, and apply the policy again",
+        )
+    }
+
+    fn http_allow(&mut self, http: &Fields<'_>) -> Result<AccessRule, FieldError> {
+        http.forbid(&["deny"], "is inside http; write the rule as `deny: {http: ...}`")?;
+        http.allow_only(&[CONNECTION_FIELDS, REQUEST_FIELDS, CREDENTIAL_FIELDS])?;
+        let mut rule = self.conditions(http)?;
+        if let Some(authorizer) = http.object("authorizer")? {
+            rule.authorizer =
+                Some(Arc::new(parse_authorizer(&authorizer, self.namespace, self.policy_created)?));
+        }
+        check_http(http, rule, "needs methods or paths, or a token or an authorizer")
+    }
+
+    fn deny(&mut self, deny: &Fields<'_>) -> Result<AccessRule, FieldError> {
+        deny.forbid(CREDENTIAL_FIELDS, CREDENTIALS_IN_DENY_ERROR)?;
+        deny.forbid(
+            REQUEST_FIELDS,
+            "is a field of http; write `deny: {http: {ports, methods, paths, ...}}`",
+        )?;
+        deny.allow_only(&[CONNECTION_FIELDS, &["http"], EXCEPTION_FIELDS])?;
+        let action = RuleAction::Deny { exceptions: self.exceptions(deny)? };
+        let Some(http) = deny.object("http")? else {
+            let reason = "must say what it denies; a deny for every caller has `identities: [\"*\"]`";
+            return Ok(AccessRule { action, ..self.nonempty_conditions(deny, reason)? });
         };
+        deny.forbid(CONNECTION_FIELDS, "is beside http; move it into http, or into except")?;
+        http.forbid(EXCEPTION_FIELDS, MISPLACED_EXCEPTION_ERROR)?;
+        http.forbid(CREDENTIAL_FIELDS, CREDENTIALS_IN_DENY_ERROR)?;
+        http.allow_only(&[CONNECTION_FIELDS, REQUEST_FIELDS])?;
+        let reason = "needs methods or paths, unless an exception has methods, paths or a token; \
+                      to deny connections, write its fields directly under deny";
+        check_http(&http, AccessRule { action, ..self.conditions(&http)? }, reason)
     }
-    if let Some(name) = ["methods", "paths"].into_iter().find(|name| value.get(name).is_some()) {
-        let reason = "is a field of http; write the whole rule as `http: {ports, methods, paths, ...}`";
-        return Err(FieldError::new(format!("{path}.{name}"), reason));
+
+    fn exceptions(&mut self, deny: &Fields<'_>) -> Result<Vec<AccessRule>, FieldError> {
+        if deny.has("exceptAny") {
+            deny.forbid(&["except"], "is beside exceptAny; make it an item of exceptAny")?;
+        }
+        let written = deny.object("except")?.into_iter().chain(deny.objects("exceptAny", MAX_EXCEPTIONS)?);
+        let parse = |exception: Fields<'_>| {
+            exception.forbid(&["http"], "is not a field of an exception; write its fields without http")?;
+            exception.allow_only(&[CONNECTION_FIELDS, REQUEST_FIELDS, &["token"]])?;
+            if !deny.has("http") {
+                let reason = "needs a deny for requests; write `deny: {http: {ports: [...]}, except: ...}`";
+                exception.forbid(&["methods", "paths", "token"], reason)?;
+            }
+            self.nonempty_conditions(
+                &exception,
+                "is empty, and would exempt every caller; fill it in, or remove it",
+            )
+        };
+        written.map(parse).collect()
     }
-    let rule = parse_fields(path, value)?;
-    if rule == AccessRule::default() {
-        let reason = "is empty; a rule for every caller is `identities: [\"*\"]`. If it had `http`, an older CRD \
-                      has dropped that: upgrade the CRDs, and apply the policy again";
-        return Err(FieldError::new(path, reason));
+
+    fn nonempty_conditions(&mut self, fields: &Fields<'_>, if_empty: &str) -> Result<AccessRule, FieldError> {
+        let rule = self.conditions(fields)?;
+        if rule == AccessRule::default() { Err(fields.error(if_empty)) } else { Ok(rule) }
     }
-    Ok(rule)
+
+    /// Reads the fields that a call must match. The caller has checked which of them are allowed here.
+    fn conditions(&mut self, fields: &Fields<'_>) -> Result<AccessRule, FieldError> {
+        Ok(AccessRule {
+            identities: fields.list("identities", identity_pattern)?,
+            clusters: fields
+                .list("clusters", |name: &str| ClusterName::parse(name).map(|_| name.to_owned()))?,
+            namespaces: fields
+                .list("namespaces", |name: &str| Namespace::parse(name).map(|_| name.to_owned()))?,
+            ports: fields.list("ports", port)?,
+            methods: fields.list("methods", method)?,
+            paths: fields.list("paths", PathPattern::parse)?,
+            token: fields.object("token")?.map(|token| self.token(&token)).transpose()?,
+            ..AccessRule::default()
+        })
+    }
+
+    fn token(&mut self, token: &Fields<'_>) -> Result<Arc<TokenRule>, FieldError> {
+        let (rule, source) = parse_token(token, self.namespace)?;
+        if self.key_sources.len() == MAX_KEY_SOURCES && !self.key_sources.contains_key(&rule.key_set) {
+            return Err(
+                token.error(format!("exceeds the limit of {MAX_KEY_SOURCES} key sources; split the policy"))
+            );
+        }
+        self.key_sources.insert(rule.key_set.clone(), source);
+        Ok(Arc::new(rule))
+    }
 }
 
-fn parse_http_rule(path: &str, value: Value) -> Result<AccessRule, FieldError> {
-    let rule = parse_fields(path, value)?;
+/// Reads an object that must be the only field of its rule.
+fn sole_object<'a>(rule: &Fields<'a>, name: &str) -> Result<Option<Fields<'a>>, FieldError> {
+    match rule.names().find(|other| *other != name && rule.has(name)) {
+        Some(other) => Err(rule.error_in(other, format!("is beside {name}; move it into {name}"))),
+        None => rule.object(name),
+    }
+}
+
+fn check_http(http: &Fields<'_>, rule: AccessRule, if_not_http: &str) -> Result<AccessRule, FieldError> {
     if !rule.is_http() {
-        return Err(FieldError::new(path, "needs methods or paths"));
+        return Err(http.error(if_not_http));
     }
     if rule.ports.is_empty() {
-        let reason = "is missing; name the pod's ports that speak HTTP";
-        return Err(FieldError::new(format!("{path}.ports"), reason));
+        return Err(http.missing("ports", "name the pod's ports that speak HTTP"));
     }
     Ok(rule)
 }
 
-fn parse_fields(path: &str, value: Value) -> Result<AccessRule, FieldError> {
-    let field = |name: &str| format!("{path}.{name}");
-    // Reject non-objects: serde would read a list as the struct's fields in order.
-    let Some(fields) = value.as_object() else {
-        return Err(FieldError::new(path, "must be an object with fields"));
-    };
-    if let Some((name, _)) = fields.iter().find(|(_, value)| value.is_null()) {
-        return Err(FieldError::new(field(name), NO_VALUE_ERROR));
-    }
-    let RawAccessRule { identities, clusters, namespaces, ports, methods, paths } =
-        serde_json::from_value(value).map_err(|error| FieldError::new(path, describe_parse_error(&error)))?;
-    let cluster = |name: &String| ClusterName::parse(name).err().map(|error| error.to_string());
-    let namespace = |name: &String| Namespace::parse(name).err().map(|error| error.to_string());
-    let port = |port: &u16| (*port == 0).then(|| "0 is not a port (1 to 65535)".to_owned());
-    let method =
-        |text: &String| (!is_method(text)).then(|| "must be a method in upper case, such as GET".to_owned());
-    let pattern = |(at, text): (usize, String)| {
-        PathPattern::parse(&text).map_err(|error| FieldError::new(format!("{path}.paths[{at}]"), error))
-    };
-    Ok(AccessRule {
-        identities: items(identities, &field("identities"), |text| identity_pattern_error(text))?,
-        clusters: items(clusters, &field("clusters"), cluster)?,
-        namespaces: items(namespaces, &field("namespaces"), namespace)?,
-        ports: items(ports, &field("ports"), port)?,
-        methods: items(methods, &field("methods"), method)?,
-        paths: items(paths, &field("paths"), |_| None)?
-            .into_iter()
-            .enumerate()
-            .map(pattern)
-            .collect::<Result<_, _>>()?,
-        ..AccessRule::default()
-    })
+fn method(text: String) -> Result<String, ValueError> {
+    is_method(&text).then_some(text).ok_or(ValueError::Expected("a method in upper case, such as GET"))
 }
 
-/// Validates a list in an AccessPolicy rule. An empty list is an error: it looks as if it matched nothing, but would match
-/// everything.
-fn items<T>(
-    raw: Option<Vec<T>>,
-    field: &str,
-    flaw: impl Fn(&T) -> Option<String>,
-) -> Result<Vec<T>, FieldError> {
-    let Some(items) = raw else { return Ok(Vec::new()) };
-    if items.is_empty() || items.len() > MAX_LIST_ITEMS {
-        let reason = format!("has {} items; it must have 1 to {MAX_LIST_ITEMS}, or be omitted", items.len());
-        return Err(FieldError::new(field, reason));
-    }
-    match items.iter().enumerate().find_map(|(at, item)| Some((at, flaw(item)?))) {
-        Some((at, reason)) => Err(FieldError::new(format!("{field}[{at}]"), reason)),
-        None => Ok(items),
-    }
-}
-
-/// Why `text` is not a SPIFFE ID or a pattern; `None` if it is valid.
-fn identity_pattern_error(text: &str) -> Option<String> {
+fn identity_pattern(text: &str) -> Result<String, ValueError> {
     let rest = text.strip_prefix("spiffe://").or_else(|| text.starts_with('*').then_some(text));
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | '*');
-    let is_one = rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(fits)) && text.len() <= 2048;
-    let truncated: String = text.chars().take(80).collect();
-    (!is_one).then(|| {
-        format!(
-            "{truncated:?} is not a SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * matches \
-             any sequence of characters"
-        )
-    })
+    match rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(fits))
+        && text.len() <= MAX_IDENTITY_BYTES
+    {
+        true => Ok(text.to_owned()),
+        false => Err(ValueError::Identity(text.chars().take(80).collect())),
+    }
 }
+
+#[cfg(test)]
+mod tests;

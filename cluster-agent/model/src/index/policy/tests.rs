@@ -6,7 +6,7 @@ use sealane_route::access::{AccessRule, PathPattern, RuleOverlap};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-fn reduce(full_name: &str, spec: Value) -> (PolicyKey, IndexedPolicy, Vec<FieldError>) {
+pub(super) fn reduce(full_name: &str, spec: Value) -> (PolicyKey, IndexedPolicy, Vec<FieldError>) {
     let (namespace, name) = full_name.split_once('/').unwrap();
     let metadata = json!({ "namespace": namespace, "name": name, "generation": 3 });
     let object = serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
@@ -15,7 +15,7 @@ fn reduce(full_name: &str, spec: Value) -> (PolicyKey, IndexedPolicy, Vec<FieldE
     (key, policy, field_errors)
 }
 
-fn put(name: &str, spec: Value) -> IndexChange {
+pub(super) fn put(name: &str, spec: Value) -> IndexChange {
     let (key, policy, field_errors) = reduce(name, spec);
     assert_eq!(field_errors, []);
     IndexChange::Put(IndexedObject::Policy(key, policy))
@@ -28,12 +28,12 @@ fn labelled(name: &str, ip: &str) -> IndexedObject {
     IndexedObject::Pod(key, made)
 }
 
-fn selecting(app: &str) -> Value {
+pub(super) fn selecting(app: &str) -> Value {
     json!({ "matchLabels": { "app": app } })
 }
 
 /// An index with the pods `cart` and `web`, each behind a service of its name.
-fn index() -> ClusterIndex {
+pub(super) fn index() -> ClusterIndex {
     let mut index = ClusterIndex::default();
     for (name, ip) in [("cart", "10.0.0.1"), ("web", "10.0.0.2")] {
         index.apply(IndexChange::Put(labelled(name, ip)));
@@ -139,7 +139,8 @@ fn invalid_policy_denies_all_and_reports_why() {
             field_errors[0].reason.ends_with("; until this is corrected the policy admits nobody"),
             "{field_errors:?}"
         );
-        assert_eq!((&policy.access.unwrap().rules, policy.errors.len()), (&vec![], 1), "{field}");
+        assert!(policy.rules().is_empty() || policy.denies_all(), "{field}");
+        assert_eq!((policy.mode(), policy.errors.len()), (Some(PolicyMode::Enforce), 1), "{field}");
         assert!(policy.selector.is_empty(), "{field}");
         assert_eq!(policy.mtls, Some(PodMtlsMode::Strict), "{field}");
     }
@@ -248,8 +249,9 @@ fn most_specific_policy_sets_mtls_mode() {
 }
 
 fn with_rules(name: &str, rules: &[Value]) -> AccessPolicy {
-    let rules = rules.iter().map(|rule| rule::parse_rule("rule", rule.clone()).unwrap()).collect();
-    AccessPolicy { name: name.to_owned(), mode: PolicyMode::Enforce, rules }
+    let (_, policy, field_errors) = reduce(name, json!({ "rules": rules }));
+    assert_eq!(field_errors, []);
+    Arc::unwrap_or_clone(policy.access.unwrap())
 }
 
 #[test]
