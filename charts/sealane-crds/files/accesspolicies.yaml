@@ -3,6 +3,7 @@
 # The API server would drop a null or an unknown field, and a dropped field widens access. So the schema keeps both (nullable,
 # x-kubernetes-preserve-unknown-fields), and a rule refuses them: size() counts every field, has() only known ones with a value.
 # A merge patch turns a null into a deletion, so transition rules (oldSelf) refuse an update that loses a restriction.
+# No field of a rule has a default: the agent finds dropped nulls only if the stored rules equal the applied ones.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -37,7 +38,8 @@ spec:
         openAPIV3Schema:
           description: >-
             Defines who may call the selected pods, or all pods of its namespace. In the namespace of Sealane's agent it applies to
-            the pods of every namespace. If several policies apply to a pod, one matching policy allows the caller.
+            the pods of every namespace. If several policies apply to a pod, one matching policy allows the caller, unless
+            a deny rule matches.
           type: object
           x-kubernetes-preserve-unknown-fields: true
           x-kubernetes-validations:
@@ -165,7 +167,7 @@ spec:
                             message: In and NotIn need values; Exists and DoesNotExist take none
                 mode:
                   description: >-
-                    How callers that match no rule are handled: Enforce denies them, Audit allows and reports them.
+                    How calls that the rules refuse are handled: Enforce denies them, Audit allows and reports them.
                   type: string
                   enum: [Enforce, Audit]
                   default: Enforce
@@ -178,7 +180,12 @@ spec:
                   enum: [Permissive, Audit, Strict]
                 rules:
                   nullable: true
-                  description: The allowed callers. A call is allowed if it matches any rule. An empty list denies all calls.
+                  description: >-
+                    The allow and deny rules. A call is allowed if it matches any allow rule and no deny rule. A policy with only deny rules
+                    refuses nothing else. An empty list admits nobody.
+                  x-kubernetes-validations:
+                    - rule: size(self) > 0 || !oldSelf.exists(rule, has(rule.deny))
+                      message: an update cannot empty rules that have a deny; to remove the deny, delete the policy
                   type: array
                   maxItems: 64
                   x-kubernetes-list-type: atomic
@@ -200,7 +207,7 @@ spec:
                           x-kubernetes-validations:
                             - rule: "self.startsWith('spiffe://') || self.startsWith('*')"
                               message: "must be a SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, or a pattern such as */ns/shop/sa/*"
-                      clusters:
+                      clusters: &clusters
                         nullable: true
                         description: The callers' clusters.
                         type: array
@@ -208,7 +215,7 @@ spec:
                         maxItems: 64
                         x-kubernetes-list-type: atomic
                         items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
-                      namespaces:
+                      namespaces: &namespaces
                         nullable: true
                         description: The callers' namespaces.
                         type: array
@@ -216,7 +223,7 @@ spec:
                         maxItems: 64
                         x-kubernetes-list-type: atomic
                         items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
-                      ports:
+                      ports: &ports
                         nullable: true
                         description: Ports of the called pod.
                         type: array
@@ -224,13 +231,13 @@ spec:
                         maxItems: 64
                         x-kubernetes-list-type: atomic
                         items: {type: integer, format: int32, minimum: 1, maximum: 65535}
-                      # An older CRD prunes this field and leaves an empty rule, which admits nobody. So it has no siblings.
+                      # An older CRD may prune http or deny. They have no siblings, so that leaves an empty rule, which admits nobody.
                       http:
                         nullable: true
                         description: A rule for HTTP and gRPC requests. It matches if each of its lists has a matching item.
                         type: object
                         properties:
-                          identities:
+                          identities: &identities
                             nullable: true
                             description: The callers' SPIFFE IDs. The wildcard * matches any characters.
                             type: array
@@ -241,23 +248,9 @@ spec:
                               type: string
                               maxLength: 2048
                               pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
-                          clusters:
-                            nullable: true
-                            description: The callers' clusters.
-                            type: array
-                            minItems: 1
-                            maxItems: 64
-                            x-kubernetes-list-type: atomic
-                            items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
-                          namespaces:
-                            nullable: true
-                            description: The callers' namespaces.
-                            type: array
-                            minItems: 1
-                            maxItems: 64
-                            x-kubernetes-list-type: atomic
-                            items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
-                          ports:
+                          clusters: *clusters
+                          namespaces: *namespaces
+                          ports: &httpPorts
                             nullable: true
                             description: Ports of the called pod. They accept only HTTP.
                             type: array
@@ -265,7 +258,7 @@ spec:
                             maxItems: 64
                             x-kubernetes-list-type: atomic
                             items: {type: integer, format: int32, minimum: 1, maximum: 65535}
-                          methods:
+                          methods: &methods
                             nullable: true
                             description: The request's method, such as GET.
                             type: array
@@ -273,7 +266,7 @@ spec:
                             maxItems: 64
                             x-kubernetes-list-type: atomic
                             items: {type: string, maxLength: 32, pattern: '^[A-Z][A-Z_-]*$'}
-                          paths:
+                          paths: &paths
                             nullable: true
                             description: >-
                               The request's path: exact, or a prefix such as /public/*. For gRPC, /package.Service/Method or
@@ -287,6 +280,165 @@ spec:
                               minLength: 1
                               maxLength: 1024
                               pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                          token: &token
+                            nullable: true
+                            description: The JSON Web Token (JWT) that a request needs as its bearer token. A policy may use 16 sources of keys.
+                            type: object
+                            required: [issuer, audiences]
+                            properties:
+                              issuer:
+                                description: The exact value of the claim iss, up to 2048 bytes. Without jwksUri and jwks, an https URL for OIDC discovery.
+                                type: string
+                                minLength: 1
+                                maxLength: 2048
+                              audiences:
+                                description: The accepted values of the claim aud, each up to 512 bytes.
+                                type: array
+                                minItems: 1
+                                maxItems: 64
+                                x-kubernetes-list-type: atomic
+                                items: {type: string, minLength: 1, maxLength: 512}
+                              claims:
+                                nullable: true
+                                description: >-
+                                  Each claim needs one of its values: up to 64 texts of up to 512 bytes. Dots name nested claims. Quote numbers and booleans.
+                                type: object
+                                minProperties: 1
+                                maxProperties: 16
+                                additionalProperties:
+                                  nullable: true
+                                  type: array
+                                  minItems: 1
+                                  maxItems: 64
+                                  x-kubernetes-list-type: atomic
+                                  items: {type: string, minLength: 1, maxLength: 512}
+                                x-kubernetes-validations:
+                                  - rule: self.all(name, dyn(self[name]) != null)
+                                    message: a claim has no value
+                              jwksUri:
+                                nullable: true
+                                description: The https URL of the issuer's key set, instead of discovery. Up to 2048 bytes.
+                                type: string
+                                maxLength: 2048
+                                pattern: '^https://[^\s/?#@]+([/?][^\s#]*)?$'
+                              jwks:
+                                nullable: true
+                                description: The issuer's key set as JSON, instead of discovery. Up to 64 keys and 256 KiB.
+                                type: string
+                                minLength: 1
+                                maxLength: 262144
+                              caBundle:
+                                nullable: true
+                                description: The CA certificates of the server that has the keys, as PEM. Up to 16 certificates and 64 KiB.
+                                type: string
+                                maxLength: 65536
+                                pattern: '-----END CERTIFICATE-----\s*$'
+                            x-kubernetes-preserve-unknown-fields: true
+                            x-kubernetes-validations:
+                              - rule: >-
+                                  size(dyn(self)) ==
+                                  (has(self.issuer) ? 1 : 0)
+                                  + (has(self.audiences) ? 1 : 0)
+                                  + (has(self.claims) ? 1 : 0)
+                                  + (has(self.jwksUri) ? 1 : 0)
+                                  + (has(self.jwks) ? 1 : 0)
+                                  + (has(self.caBundle) ? 1 : 0)
+                                message: >-
+                                  has an unknown field, or a field without a value; its fields are
+                                  issuer, audiences, claims, jwksUri, jwks, caBundle
+                              - rule: >-
+                                  !has(self.jwks) || !(has(self.jwksUri) || has(self.caBundle))
+                                message: >-
+                                  jwks needs no server; remove it, or jwksUri and caBundle
+                              - rule: >-
+                                  has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                                message: >-
+                                  issuer must be an https URL for OIDC discovery; for another issuer, set jwksUri or jwks
+                          authorizer:
+                            nullable: true
+                            description: A service that decides about each matching request, with Envoy's external authorization protocol (ext_authz).
+                            type: object
+                            required: [service, port, protocol]
+                            properties:
+                              service:
+                                description: The name of the Service or ServiceImport.
+                                type: string
+                                maxLength: 63
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                              namespace:
+                                nullable: true
+                                description: The service's namespace. The default is the policy's.
+                                type: string
+                                maxLength: 63
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                              kind:
+                                nullable: true
+                                description: The service's kind. The default is Service.
+                                type: string
+                                enum: [Service, ServiceImport]
+                              port: {description: The service's port., type: integer, format: int32, minimum: 1, maximum: 65535}
+                              protocol: {description: The authorizer's protocol., type: string, maxLength: 4, enum: [GRPC, HTTP]}
+                              timeout:
+                                nullable: true
+                                description: The time for one check, from 1ms to 10s. The default is 1s.
+                                type: string
+                                maxLength: 16
+                                pattern: ^([0-9]{1,5}m?s){1,2}$
+                                x-kubernetes-validations:
+                                  - rule: duration(self) > duration('0s') && duration(self) <= duration('10s')
+                                    message: must be from 1ms to 10s
+                              pathPrefix:
+                                nullable: true
+                                description: For HTTP, the text before the request's path, such as /check. Up to 1024 bytes.
+                                type: string
+                                minLength: 1
+                                maxLength: 1024
+                                pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*/?$
+                              requestHeaders:
+                                nullable: true
+                                description: The headers that the authorizer gets besides Host and Authorization. The default is none for HTTP, and all for GRPC.
+                                type: array
+                                minItems: 1
+                                maxItems: 64
+                                x-kubernetes-list-type: atomic
+                                items: &header
+                                  description: Host, sealane-client-id, and framing and connection headers cannot be listed.
+                                  type: string
+                                  maxLength: 256
+                                  pattern: ^[A-Za-z0-9._-]+$
+                                  x-kubernetes-validations:
+                                    - rule: >-
+                                        !(self.lowerAscii() in ['connection', 'content-length', 'expect', 'host', 'http2-settings', 'keep-alive',
+                                        'proxy-connection', 'te', 'trailer', 'transfer-encoding', 'upgrade', 'sealane-client-id'])
+                                      message: Host, sealane-client-id, and framing and connection headers cannot be listed
+                              responseHeaders:
+                                nullable: true
+                                description: The headers that are copied from an admitting answer to the request. They are always removed from the client's request.
+                                type: array
+                                minItems: 1
+                                maxItems: 64
+                                x-kubernetes-list-type: atomic
+                                items: *header
+                            x-kubernetes-preserve-unknown-fields: true
+                            x-kubernetes-validations:
+                              - rule: >-
+                                  size(dyn(self)) ==
+                                  (has(self.service) ? 1 : 0)
+                                  + (has(self.__namespace__) ? 1 : 0)
+                                  + (has(self.kind) ? 1 : 0)
+                                  + (has(self.port) ? 1 : 0)
+                                  + (has(self.protocol) ? 1 : 0)
+                                  + (has(self.timeout) ? 1 : 0)
+                                  + (has(self.pathPrefix) ? 1 : 0)
+                                  + (has(self.requestHeaders) ? 1 : 0)
+                                  + (has(self.responseHeaders) ? 1 : 0)
+                                message: >-
+                                  has an unknown field, or a field without a value; its fields are
+                                  service, namespace, kind, port, protocol, timeout, pathPrefix, requestHeaders, responseHeaders
+                              - rule: >-
+                                  !has(self.pathPrefix) || self.protocol == 'HTTP'
+                                message: >-
+                                  pathPrefix is only for the protocol HTTP
                         x-kubernetes-preserve-unknown-fields: true
                         x-kubernetes-validations:
                           - rule: >-
@@ -297,12 +449,134 @@ spec:
                               + (has(self.ports) ? 1 : 0)
                               + (has(self.methods) ? 1 : 0)
                               + (has(self.paths) ? 1 : 0)
+                              + (has(self.token) ? 1 : 0)
+                              + (has(self.authorizer) ? 1 : 0)
                             message: >-
-                              has an unknown field, or a field without a value; its fields are identities, clusters, namespaces, ports, methods, paths
-                          - rule: has(self.ports)
-                            message: needs ports
-                          - rule: has(self.methods) || has(self.paths)
-                            message: needs methods or paths
+                              has an unknown field, or a field without a value; its fields are
+                              identities, clusters, namespaces, ports, methods, paths, token, authorizer
+                          - rule: >-
+                              has(self.ports)
+                            message: >-
+                              needs ports
+                          - rule: >-
+                              has(self.methods) || has(self.paths) || has(self.token) || has(self.authorizer)
+                            message: >-
+                              needs methods or paths, or a token or an authorizer
+                      deny:
+                        nullable: true
+                        description: >-
+                          Refuses the matching calls, whatever other rules and policies allow. It has either http, or identities, clusters,
+                          namespaces and ports.
+                        type: object
+                        properties:
+                          identities: *identities
+                          clusters: *clusters
+                          namespaces: *namespaces
+                          ports: *ports
+                          http:
+                            nullable: true
+                            description: The denied requests. It needs ports. It also needs methods or paths, unless an exception has methods, paths or a token.
+                            type: object
+                            properties:
+                              identities: *identities
+                              clusters: *clusters
+                              namespaces: *namespaces
+                              ports: *httpPorts
+                              methods: *methods
+                              paths: *paths
+                            x-kubernetes-preserve-unknown-fields: true
+                            x-kubernetes-validations:
+                              - rule: >-
+                                  size(dyn(self)) ==
+                                  (has(self.identities) ? 1 : 0)
+                                  + (has(self.clusters) ? 1 : 0)
+                                  + (has(self.namespaces) ? 1 : 0)
+                                  + (has(self.ports) ? 1 : 0)
+                                  + (has(self.methods) ? 1 : 0)
+                                  + (has(self.paths) ? 1 : 0)
+                                message: >-
+                                  has an unknown field, or a field without a value; its fields are
+                                  identities, clusters, namespaces, ports, methods, paths
+                              - rule: >-
+                                  has(self.ports)
+                                message: >-
+                                  needs ports
+                          except:
+                            nullable: true
+                            description: The deny does not apply to a call that matches all these fields. The fields methods, paths and token need deny.http.
+                            type: object
+                            properties: &exceptionFields
+                              identities: *identities
+                              clusters: *clusters
+                              namespaces: *namespaces
+                              ports: *ports
+                              methods: *methods
+                              paths: *paths
+                              token: *token
+                            x-kubernetes-preserve-unknown-fields: true
+                            x-kubernetes-validations: &exceptionRules
+                              - rule: >-
+                                  size(dyn(self)) ==
+                                  (has(self.identities) ? 1 : 0)
+                                  + (has(self.clusters) ? 1 : 0)
+                                  + (has(self.namespaces) ? 1 : 0)
+                                  + (has(self.ports) ? 1 : 0)
+                                  + (has(self.methods) ? 1 : 0)
+                                  + (has(self.paths) ? 1 : 0)
+                                  + (has(self.token) ? 1 : 0)
+                                message: >-
+                                  has an unknown field, or a field without a value; its fields are
+                                  identities, clusters, namespaces, ports, methods, paths, token
+                              - rule: >-
+                                  size(dyn(self)) > 0
+                                message: >-
+                                  is empty, and would exempt every caller; fill it in, or remove it
+                          exceptAny:
+                            nullable: true
+                            description: Several exceptions, instead of except. One match is enough.
+                            type: array
+                            minItems: 1
+                            maxItems: 16
+                            x-kubernetes-list-type: atomic
+                            items:
+                              type: object
+                              properties: *exceptionFields
+                              x-kubernetes-preserve-unknown-fields: true
+                              x-kubernetes-validations: *exceptionRules
+                        x-kubernetes-preserve-unknown-fields: true
+                        x-kubernetes-validations:
+                          - rule: >-
+                              size(dyn(self)) ==
+                              (has(self.identities) ? 1 : 0)
+                              + (has(self.clusters) ? 1 : 0)
+                              + (has(self.namespaces) ? 1 : 0)
+                              + (has(self.ports) ? 1 : 0)
+                              + (has(self.http) ? 1 : 0)
+                              + (has(self.except) ? 1 : 0)
+                              + (has(self.exceptAny) ? 1 : 0)
+                            message: >-
+                              has an unknown field, or a field without a value; its fields are
+                              identities, clusters, namespaces, ports, http, except, exceptAny
+                          - rule: >-
+                              has(self.http) != (has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports))
+                            message: >-
+                              needs either http, or any of identities, clusters, namespaces and ports; a deny for every caller has identities: ["*"]
+                          - rule: >-
+                              !(has(self.except) && has(self.exceptAny))
+                            message: >-
+                              except is beside exceptAny; make it an item of exceptAny
+                          - rule: >-
+                              has(self.http)
+                              || !(has(self.except) && (has(self.except.methods) || has(self.except.paths) || has(self.except.token))
+                              || has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods) || has(e.paths) || has(e.token)))
+                            message: >-
+                              an exception with methods, paths or a token needs deny.http
+                          - rule: >-
+                              !has(self.http) || has(self.http.methods) || has(self.http.paths)
+                              || has(self.except) && (has(self.except.methods) || has(self.except.paths) || has(self.except.token))
+                              || has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods) || has(e.paths) || has(e.token))
+                            message: >-
+                              http needs methods or paths, unless an exception has methods, paths or a token
                     x-kubernetes-preserve-unknown-fields: true
                     x-kubernetes-validations:
                       - rule: >-
@@ -312,11 +586,22 @@ spec:
                           + (has(self.namespaces) ? 1 : 0)
                           + (has(self.ports) ? 1 : 0)
                           + (has(self.http) ? 1 : 0)
-                        message: "has an unknown field, or a field without a value; its fields are identities, clusters, namespaces, ports, http"
-                      - rule: "!has(self.http) || size(dyn(self)) == 1"
-                        message: http must be the only field of its rule; move the other fields into it
-                      - rule: has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports) || has(self.http)
-                        message: 'a rule must say whom it admits; a rule for every caller is identities: ["*"]'
+                          + (has(self.deny) ? 1 : 0)
+                        message: >-
+                          has an unknown field, or a field without a value; its fields are
+                          identities, clusters, namespaces, ports, http, deny
+                      - rule: >-
+                          !has(self.http) || size(dyn(self)) == 1
+                        message: >-
+                          http must be the only field of its rule; move the other fields into it
+                      - rule: >-
+                          !has(self.deny) || size(dyn(self)) == 1
+                        message: >-
+                          deny must be the only field of its rule; move the other fields into it
+                      - rule: >-
+                          has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports) || has(self.http) || has(self.deny)
+                        message: >-
+                          a rule must say whom it admits; a rule for every caller is identities: ["*"]
             status:
               description: The policy's status. The agent writes it.
               type: object

@@ -18,7 +18,6 @@ metadata:
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
     argocd.argoproj.io/sync-wave: "-2"
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-crds/templates/job.yaml
 apiVersion: v1
@@ -92,7 +91,8 @@ data:
           openAPIV3Schema:
             description: Defines who may call the selected pods, or all pods of its namespace.
               In the namespace of Sealane's agent it applies to the pods of every namespace.
-              If several policies apply to a pod, one matching policy allows the caller.
+              If several policies apply to a pod, one matching policy allows the caller,
+              unless a deny rule matches.
             properties:
               apiVersion:
                 type: string
@@ -106,7 +106,7 @@ data:
                 properties:
                   mode:
                     default: Enforce
-                    description: 'How callers that match no rule are handled: Enforce
+                    description: 'How calls that the rules refuse are handled: Enforce
                       denies them, Audit allows and reports them.'
                     enum:
                     - Enforce
@@ -204,8 +204,9 @@ data:
                       rule: 'size(dyn(self)) == (has(self.matchLabels) ? 1 : 0) + (has(self.matchExpressions)
                         ? 1 : 0)'
                   rules:
-                    description: The allowed callers. A call is allowed if it matches
-                      any rule. An empty list denies all calls.
+                    description: The allow and deny rules. A call is allowed if it matches
+                      any allow rule and no deny rule. A policy with only deny rules refuses
+                      nothing else. An empty list admits nobody.
                     items:
                       description: A rule matches if each of its lists has a matching
                         item.
@@ -221,11 +222,661 @@ data:
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
+                        deny:
+                          description: Refuses the matching calls, whatever other rules
+                            and policies allow. It has either http, or identities, clusters,
+                            namespaces and ports.
+                          nullable: true
+                          properties:
+                            clusters:
+                              description: The callers' clusters.
+                              items:
+                                maxLength: 63
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            except:
+                              description: The deny does not apply to a call that matches
+                                all these fields. The fields methods, paths and token
+                                need deny.http.
+                              nullable: true
+                              properties:
+                                clusters:
+                                  description: The callers' clusters.
+                                  items:
+                                    maxLength: 63
+                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                identities:
+                                  description: The callers' SPIFFE IDs. The wildcard *
+                                    matches any characters.
+                                  items:
+                                    maxLength: 2048
+                                    pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                methods:
+                                  description: The request's method, such as GET.
+                                  items:
+                                    maxLength: 32
+                                    pattern: ^[A-Z][A-Z_-]*$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                namespaces:
+                                  description: The callers' namespaces.
+                                  items:
+                                    maxLength: 63
+                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                paths:
+                                  description: 'The request''s path: exact, or a prefix
+                                    such as /public/*. For gRPC, /package.Service/Method
+                                    or /package.Service/*.'
+                                  items:
+                                    maxLength: 1024
+                                    minLength: 1
+                                    pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                ports:
+                                  description: Ports of the called pod.
+                                  items:
+                                    format: int32
+                                    maximum: 65535
+                                    minimum: 1
+                                    type: integer
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                token:
+                                  description: The JSON Web Token (JWT) that a request
+                                    needs as its bearer token. A policy may use 16 sources
+                                    of keys.
+                                  nullable: true
+                                  properties:
+                                    audiences:
+                                      description: The accepted values of the claim aud,
+                                        each up to 512 bytes.
+                                      items:
+                                        maxLength: 512
+                                        minLength: 1
+                                        type: string
+                                      maxItems: 64
+                                      minItems: 1
+                                      type: array
+                                      x-kubernetes-list-type: atomic
+                                    caBundle:
+                                      description: The CA certificates of the server that
+                                        has the keys, as PEM. Up to 16 certificates and
+                                        64 KiB.
+                                      maxLength: 65536
+                                      nullable: true
+                                      pattern: '-----END CERTIFICATE-----\s*$'
+                                      type: string
+                                    claims:
+                                      additionalProperties:
+                                        items:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        maxItems: 64
+                                        minItems: 1
+                                        nullable: true
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                      description: 'Each claim needs one of its values:
+                                        up to 64 texts of up to 512 bytes. Dots name nested
+                                        claims. Quote numbers and booleans.'
+                                      maxProperties: 16
+                                      minProperties: 1
+                                      nullable: true
+                                      type: object
+                                      x-kubernetes-validations:
+                                      - message: a claim has no value
+                                        rule: self.all(name, dyn(self[name]) != null)
+                                    issuer:
+                                      description: The exact value of the claim iss, up
+                                        to 2048 bytes. Without jwksUri and jwks, an https
+                                        URL for OIDC discovery.
+                                      maxLength: 2048
+                                      minLength: 1
+                                      type: string
+                                    jwks:
+                                      description: The issuer's key set as JSON, instead
+                                        of discovery. Up to 64 keys and 256 KiB.
+                                      maxLength: 262144
+                                      minLength: 1
+                                      nullable: true
+                                      type: string
+                                    jwksUri:
+                                      description: The https URL of the issuer's key set,
+                                        instead of discovery. Up to 2048 bytes.
+                                      maxLength: 2048
+                                      nullable: true
+                                      pattern: ^https://[^\s/?#@]+([/?][^\s#]*)?$
+                                      type: string
+                                  required:
+                                  - issuer
+                                  - audiences
+                                  type: object
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  x-kubernetes-validations:
+                                  - message: has an unknown field, or a field without
+                                      a value; its fields are issuer, audiences, claims,
+                                      jwksUri, jwks, caBundle
+                                    rule: 'size(dyn(self)) == (has(self.issuer) ? 1 :
+                                      0) + (has(self.audiences) ? 1 : 0) + (has(self.claims)
+                                      ? 1 : 0) + (has(self.jwksUri) ? 1 : 0) + (has(self.jwks)
+                                      ? 1 : 0) + (has(self.caBundle) ? 1 : 0)'
+                                  - message: jwks needs no server; remove it, or jwksUri
+                                      and caBundle
+                                    rule: '!has(self.jwks) || !(has(self.jwksUri) || has(self.caBundle))'
+                                  - message: issuer must be an https URL for OIDC discovery;
+                                      for another issuer, set jwksUri or jwks
+                                    rule: has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              x-kubernetes-validations:
+                              - message: has an unknown field, or a field without a value;
+                                  its fields are identities, clusters, namespaces, ports,
+                                  methods, paths, token
+                                rule: 'size(dyn(self)) == (has(self.identities) ? 1 :
+                                  0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
+                                  ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods)
+                                  ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
+                                  ? 1 : 0)'
+                              - message: is empty, and would exempt every caller; fill
+                                  it in, or remove it
+                                rule: size(dyn(self)) > 0
+                            exceptAny:
+                              description: Several exceptions, instead of except. One
+                                match is enough.
+                              items:
+                                properties:
+                                  clusters:
+                                    description: The callers' clusters.
+                                    items:
+                                      maxLength: 63
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  identities:
+                                    description: The callers' SPIFFE IDs. The wildcard
+                                      * matches any characters.
+                                    items:
+                                      maxLength: 2048
+                                      pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  methods:
+                                    description: The request's method, such as GET.
+                                    items:
+                                      maxLength: 32
+                                      pattern: ^[A-Z][A-Z_-]*$
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  namespaces:
+                                    description: The callers' namespaces.
+                                    items:
+                                      maxLength: 63
+                                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  paths:
+                                    description: 'The request''s path: exact, or a prefix
+                                      such as /public/*. For gRPC, /package.Service/Method
+                                      or /package.Service/*.'
+                                    items:
+                                      maxLength: 1024
+                                      minLength: 1
+                                      pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  ports:
+                                    description: Ports of the called pod.
+                                    items:
+                                      format: int32
+                                      maximum: 65535
+                                      minimum: 1
+                                      type: integer
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  token:
+                                    description: The JSON Web Token (JWT) that a request
+                                      needs as its bearer token. A policy may use 16 sources
+                                      of keys.
+                                    nullable: true
+                                    properties:
+                                      audiences:
+                                        description: The accepted values of the claim
+                                          aud, each up to 512 bytes.
+                                        items:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        maxItems: 64
+                                        minItems: 1
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                      caBundle:
+                                        description: The CA certificates of the server
+                                          that has the keys, as PEM. Up to 16 certificates
+                                          and 64 KiB.
+                                        maxLength: 65536
+                                        nullable: true
+                                        pattern: '-----END CERTIFICATE-----\s*$'
+                                        type: string
+                                      claims:
+                                        additionalProperties:
+                                          items:
+                                            maxLength: 512
+                                            minLength: 1
+                                            type: string
+                                          maxItems: 64
+                                          minItems: 1
+                                          nullable: true
+                                          type: array
+                                          x-kubernetes-list-type: atomic
+                                        description: 'Each claim needs one of its values:
+                                          up to 64 texts of up to 512 bytes. Dots name
+                                          nested claims. Quote numbers and booleans.'
+                                        maxProperties: 16
+                                        minProperties: 1
+                                        nullable: true
+                                        type: object
+                                        x-kubernetes-validations:
+                                        - message: a claim has no value
+                                          rule: self.all(name, dyn(self[name]) != null)
+                                      issuer:
+                                        description: The exact value of the claim iss,
+                                          up to 2048 bytes. Without jwksUri and jwks,
+                                          an https URL for OIDC discovery.
+                                        maxLength: 2048
+                                        minLength: 1
+                                        type: string
+                                      jwks:
+                                        description: The issuer's key set as JSON, instead
+                                          of discovery. Up to 64 keys and 256 KiB.
+                                        maxLength: 262144
+                                        minLength: 1
+                                        nullable: true
+                                        type: string
+                                      jwksUri:
+                                        description: The https URL of the issuer's key
+                                          set, instead of discovery. Up to 2048 bytes.
+                                        maxLength: 2048
+                                        nullable: true
+                                        pattern: ^https://[^\s/?#@]+([/?][^\s#]*)?$
+                                        type: string
+                                    required:
+                                    - issuer
+                                    - audiences
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    x-kubernetes-validations:
+                                    - message: has an unknown field, or a field without
+                                        a value; its fields are issuer, audiences, claims,
+                                        jwksUri, jwks, caBundle
+                                      rule: 'size(dyn(self)) == (has(self.issuer) ? 1
+                                        : 0) + (has(self.audiences) ? 1 : 0) + (has(self.claims)
+                                        ? 1 : 0) + (has(self.jwksUri) ? 1 : 0) + (has(self.jwks)
+                                        ? 1 : 0) + (has(self.caBundle) ? 1 : 0)'
+                                    - message: jwks needs no server; remove it, or jwksUri
+                                        and caBundle
+                                      rule: '!has(self.jwks) || !(has(self.jwksUri) ||
+                                        has(self.caBundle))'
+                                    - message: issuer must be an https URL for OIDC discovery;
+                                        for another issuer, set jwksUri or jwks
+                                      rule: has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                                x-kubernetes-validations:
+                                - message: has an unknown field, or a field without a
+                                    value; its fields are identities, clusters, namespaces,
+                                    ports, methods, paths, token
+                                  rule: 'size(dyn(self)) == (has(self.identities) ? 1
+                                    : 0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
+                                    ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods)
+                                    ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
+                                    ? 1 : 0)'
+                                - message: is empty, and would exempt every caller; fill
+                                    it in, or remove it
+                                  rule: size(dyn(self)) > 0
+                              maxItems: 16
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            http:
+                              description: The denied requests. It needs ports. It also
+                                needs methods or paths, unless an exception has methods,
+                                paths or a token.
+                              nullable: true
+                              properties:
+                                clusters:
+                                  description: The callers' clusters.
+                                  items:
+                                    maxLength: 63
+                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                identities:
+                                  description: The callers' SPIFFE IDs. The wildcard *
+                                    matches any characters.
+                                  items:
+                                    maxLength: 2048
+                                    pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                methods:
+                                  description: The request's method, such as GET.
+                                  items:
+                                    maxLength: 32
+                                    pattern: ^[A-Z][A-Z_-]*$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                namespaces:
+                                  description: The callers' namespaces.
+                                  items:
+                                    maxLength: 63
+                                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                paths:
+                                  description: 'The request''s path: exact, or a prefix
+                                    such as /public/*. For gRPC, /package.Service/Method
+                                    or /package.Service/*.'
+                                  items:
+                                    maxLength: 1024
+                                    minLength: 1
+                                    pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                ports:
+                                  description: Ports of the called pod. They accept only
+                                    HTTP.
+                                  items:
+                                    format: int32
+                                    maximum: 65535
+                                    minimum: 1
+                                    type: integer
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              x-kubernetes-validations:
+                              - message: has an unknown field, or a field without a value;
+                                  its fields are identities, clusters, namespaces, ports,
+                                  methods, paths
+                                rule: 'size(dyn(self)) == (has(self.identities) ? 1 :
+                                  0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
+                                  ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods)
+                                  ? 1 : 0) + (has(self.paths) ? 1 : 0)'
+                              - message: needs ports
+                                rule: has(self.ports)
+                            identities:
+                              description: The callers' SPIFFE IDs. The wildcard * matches
+                                any characters.
+                              items:
+                                maxLength: 2048
+                                pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            namespaces:
+                              description: The callers' namespaces.
+                              items:
+                                maxLength: 63
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            ports:
+                              description: Ports of the called pod.
+                              items:
+                                format: int32
+                                maximum: 65535
+                                minimum: 1
+                                type: integer
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - message: has an unknown field, or a field without a value;
+                              its fields are identities, clusters, namespaces, ports,
+                              http, except, exceptAny
+                            rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) +
+                              (has(self.clusters) ? 1 : 0) + (has(self.namespaces) ? 1
+                              : 0) + (has(self.ports) ? 1 : 0) + (has(self.http) ? 1 :
+                              0) + (has(self.except) ? 1 : 0) + (has(self.exceptAny) ?
+                              1 : 0)'
+                          - message: 'needs either http, or any of identities, clusters,
+                              namespaces and ports; a deny for every caller has identities:
+                              ["*"]'
+                            rule: has(self.http) != (has(self.identities) || has(self.clusters)
+                              || has(self.namespaces) || has(self.ports))
+                          - message: except is beside exceptAny; make it an item of exceptAny
+                            rule: '!(has(self.except) && has(self.exceptAny))'
+                          - message: an exception with methods, paths or a token needs
+                              deny.http
+                            rule: has(self.http) || !(has(self.except) && (has(self.except.methods)
+                              || has(self.except.paths) || has(self.except.token)) ||
+                              has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods)
+                              || has(e.paths) || has(e.token)))
+                          - message: http needs methods or paths, unless an exception
+                              has methods, paths or a token
+                            rule: '!has(self.http) || has(self.http.methods) || has(self.http.paths)
+                              || has(self.except) && (has(self.except.methods) || has(self.except.paths)
+                              || has(self.except.token)) || has(self.exceptAny) && self.exceptAny.exists(e,
+                              has(e.methods) || has(e.paths) || has(e.token))'
                         http:
                           description: A rule for HTTP and gRPC requests. It matches if
                             each of its lists has a matching item.
                           nullable: true
                           properties:
+                            authorizer:
+                              description: A service that decides about each matching
+                                request, with Envoy's external authorization protocol
+                                (ext_authz).
+                              nullable: true
+                              properties:
+                                kind:
+                                  description: The service's kind. The default is Service.
+                                  enum:
+                                  - Service
+                                  - ServiceImport
+                                  nullable: true
+                                  type: string
+                                namespace:
+                                  description: The service's namespace. The default is
+                                    the policy's.
+                                  maxLength: 63
+                                  nullable: true
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                                pathPrefix:
+                                  description: For HTTP, the text before the request's
+                                    path, such as /check. Up to 1024 bytes.
+                                  maxLength: 1024
+                                  minLength: 1
+                                  nullable: true
+                                  pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*/?$
+                                  type: string
+                                port:
+                                  description: The service's port.
+                                  format: int32
+                                  maximum: 65535
+                                  minimum: 1
+                                  type: integer
+                                protocol:
+                                  description: The authorizer's protocol.
+                                  enum:
+                                  - GRPC
+                                  - HTTP
+                                  maxLength: 4
+                                  type: string
+                                requestHeaders:
+                                  description: The headers that the authorizer gets besides
+                                    Host and Authorization. The default is none for HTTP,
+                                    and all for GRPC.
+                                  items:
+                                    description: Host, sealane-client-id, and framing
+                                      and connection headers cannot be listed.
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z0-9._-]+$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: Host, sealane-client-id, and framing and
+                                        connection headers cannot be listed
+                                      rule: '!(self.lowerAscii() in [''connection'', ''content-length'',
+                                        ''expect'', ''host'', ''http2-settings'', ''keep-alive'',
+                                        ''proxy-connection'', ''te'', ''trailer'', ''transfer-encoding'',
+                                        ''upgrade'', ''sealane-client-id''])'
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                responseHeaders:
+                                  description: The headers that are copied from an admitting
+                                    answer to the request. They are always removed from
+                                    the client's request.
+                                  items:
+                                    description: Host, sealane-client-id, and framing
+                                      and connection headers cannot be listed.
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z0-9._-]+$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: Host, sealane-client-id, and framing and
+                                        connection headers cannot be listed
+                                      rule: '!(self.lowerAscii() in [''connection'', ''content-length'',
+                                        ''expect'', ''host'', ''http2-settings'', ''keep-alive'',
+                                        ''proxy-connection'', ''te'', ''trailer'', ''transfer-encoding'',
+                                        ''upgrade'', ''sealane-client-id''])'
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                service:
+                                  description: The name of the Service or ServiceImport.
+                                  maxLength: 63
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                                timeout:
+                                  description: The time for one check, from 1ms to 10s.
+                                    The default is 1s.
+                                  maxLength: 16
+                                  nullable: true
+                                  pattern: ^([0-9]{1,5}m?s){1,2}$
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: must be from 1ms to 10s
+                                    rule: duration(self) > duration('0s') && duration(self)
+                                      <= duration('10s')
+                              required:
+                              - service
+                              - port
+                              - protocol
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              x-kubernetes-validations:
+                              - message: has an unknown field, or a field without a value;
+                                  its fields are service, namespace, kind, port, protocol,
+                                  timeout, pathPrefix, requestHeaders, responseHeaders
+                                rule: 'size(dyn(self)) == (has(self.service) ? 1 : 0)
+                                  + (has(self.__namespace__) ? 1 : 0) + (has(self.kind)
+                                  ? 1 : 0) + (has(self.port) ? 1 : 0) + (has(self.protocol)
+                                  ? 1 : 0) + (has(self.timeout) ? 1 : 0) + (has(self.pathPrefix)
+                                  ? 1 : 0) + (has(self.requestHeaders) ? 1 : 0) + (has(self.responseHeaders)
+                                  ? 1 : 0)'
+                              - message: pathPrefix is only for the protocol HTTP
+                                rule: '!has(self.pathPrefix) || self.protocol == ''HTTP'''
                             clusters:
                               description: The callers' clusters.
                               items:
@@ -296,20 +947,107 @@ data:
                               nullable: true
                               type: array
                               x-kubernetes-list-type: atomic
+                            token:
+                              description: The JSON Web Token (JWT) that a request needs
+                                as its bearer token. A policy may use 16 sources of keys.
+                              nullable: true
+                              properties:
+                                audiences:
+                                  description: The accepted values of the claim aud, each
+                                    up to 512 bytes.
+                                  items:
+                                    maxLength: 512
+                                    minLength: 1
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                caBundle:
+                                  description: The CA certificates of the server that
+                                    has the keys, as PEM. Up to 16 certificates and 64
+                                    KiB.
+                                  maxLength: 65536
+                                  nullable: true
+                                  pattern: '-----END CERTIFICATE-----\s*$'
+                                  type: string
+                                claims:
+                                  additionalProperties:
+                                    items:
+                                      maxLength: 512
+                                      minLength: 1
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  description: 'Each claim needs one of its values: up
+                                    to 64 texts of up to 512 bytes. Dots name nested claims.
+                                    Quote numbers and booleans.'
+                                  maxProperties: 16
+                                  minProperties: 1
+                                  nullable: true
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: a claim has no value
+                                    rule: self.all(name, dyn(self[name]) != null)
+                                issuer:
+                                  description: The exact value of the claim iss, up to
+                                    2048 bytes. Without jwksUri and jwks, an https URL
+                                    for OIDC discovery.
+                                  maxLength: 2048
+                                  minLength: 1
+                                  type: string
+                                jwks:
+                                  description: The issuer's key set as JSON, instead of
+                                    discovery. Up to 64 keys and 256 KiB.
+                                  maxLength: 262144
+                                  minLength: 1
+                                  nullable: true
+                                  type: string
+                                jwksUri:
+                                  description: The https URL of the issuer's key set,
+                                    instead of discovery. Up to 2048 bytes.
+                                  maxLength: 2048
+                                  nullable: true
+                                  pattern: ^https://[^\s/?#@]+([/?][^\s#]*)?$
+                                  type: string
+                              required:
+                              - issuer
+                              - audiences
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                              x-kubernetes-validations:
+                              - message: has an unknown field, or a field without a value;
+                                  its fields are issuer, audiences, claims, jwksUri, jwks,
+                                  caBundle
+                                rule: 'size(dyn(self)) == (has(self.issuer) ? 1 : 0) +
+                                  (has(self.audiences) ? 1 : 0) + (has(self.claims) ?
+                                  1 : 0) + (has(self.jwksUri) ? 1 : 0) + (has(self.jwks)
+                                  ? 1 : 0) + (has(self.caBundle) ? 1 : 0)'
+                              - message: jwks needs no server; remove it, or jwksUri and
+                                  caBundle
+                                rule: '!has(self.jwks) || !(has(self.jwksUri) || has(self.caBundle))'
+                              - message: issuer must be an https URL for OIDC discovery;
+                                  for another issuer, set jwksUri or jwks
+                                rule: has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           x-kubernetes-validations:
                           - message: has an unknown field, or a field without a value;
                               its fields are identities, clusters, namespaces, ports,
-                              methods, paths
+                              methods, paths, token, authorizer
                             rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) +
                               (has(self.clusters) ? 1 : 0) + (has(self.namespaces) ? 1
                               : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods) ?
-                              1 : 0) + (has(self.paths) ? 1 : 0)'
+                              1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token) ?
+                              1 : 0) + (has(self.authorizer) ? 1 : 0)'
                           - message: needs ports
                             rule: has(self.ports)
-                          - message: needs methods or paths
-                            rule: has(self.methods) || has(self.paths)
+                          - message: needs methods or paths, or a token or an authorizer
+                            rule: has(self.methods) || has(self.paths) || has(self.token)
+                              || has(self.authorizer)
                         identities:
                           description: The callers' SPIFFE IDs. The wildcard * matches
                             any characters.
@@ -353,21 +1091,29 @@ data:
                       x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-validations:
                       - message: has an unknown field, or a field without a value; its
-                          fields are identities, clusters, namespaces, ports, http
+                          fields are identities, clusters, namespaces, ports, http, deny
                         rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) + (has(self.clusters)
                           ? 1 : 0) + (has(self.namespaces) ? 1 : 0) + (has(self.ports)
-                          ? 1 : 0) + (has(self.http) ? 1 : 0)'
+                          ? 1 : 0) + (has(self.http) ? 1 : 0) + (has(self.deny) ? 1 :
+                          0)'
                       - message: http must be the only field of its rule; move the other
                           fields into it
                         rule: '!has(self.http) || size(dyn(self)) == 1'
+                      - message: deny must be the only field of its rule; move the other
+                          fields into it
+                        rule: '!has(self.deny) || size(dyn(self)) == 1'
                       - message: 'a rule must say whom it admits; a rule for every caller
                           is identities: ["*"]'
                         rule: has(self.identities) || has(self.clusters) || has(self.namespaces)
-                          || has(self.ports) || has(self.http)
+                          || has(self.ports) || has(self.http) || has(self.deny)
                     maxItems: 64
                     nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
+                    x-kubernetes-validations:
+                    - message: an update cannot empty rules that have a deny; to remove
+                        the deny, delete the policy
+                      rule: size(self) > 0 || !oldSelf.exists(rule, has(rule.deny))
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
@@ -2229,7 +2975,6 @@ rules:
       - serviceimports.multicluster.x-k8s.io
       - trafficpolicies.sealane.dev
     verbs: [get, patch]
-
 ---
 # Source: sealane-crds/templates/job.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2250,14 +2995,13 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-crds}
 subjects:
   - {kind: ServiceAccount, name: sealane-crds, namespace: sealane-system}
-
 ---
 # Source: sealane-crds/templates/job.yaml
 apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-304fdbe1bc
+  name: sealane-crds-5c286b9080
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane

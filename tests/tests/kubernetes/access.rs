@@ -27,6 +27,33 @@ fn with_field(name: &str, parent: &str, field: &str, value: Value) -> Result<Val
     Ok(object)
 }
 
+/// Rules with a mistake in `deny`, `token` or `authorizer`, and a part of the API server's message.
+fn invalid_rules() -> [(Value, &'static str); 6] {
+    let token = json!({"issuer": "https://a.example", "audiences": ["a"], "claims": {"scope": null}});
+    let authorizer = json!({"service": "opa", "port": 9191, "protocol": "GRPC", "timeout": "11s"});
+    [
+        (json!({"deny": {"ports": [80]}, "except": {"namespaces": ["ops"]}}), "the only field of its rule"),
+        (json!({"deny": {"ports": [80], "except": {}}}), "would exempt every caller"),
+        (json!({"deny": {"ports": [80], "exceptAny": [{"paths": ["/a"]}]}}), "needs deny.http"),
+        (json!({"http": {"ports": [80], "paths": ["/a"], "tokn": {}}}), "unknown field"),
+        (json!({"http": {"ports": [80], "token": token}}), "a claim has no value"),
+        (json!({"http": {"ports": [80], "authorizer": authorizer}}), "from 1ms to 10s"),
+    ]
+}
+
+/// Valid policies that no case edits with `kubectl replace`.
+fn other_valid_policies() -> [Value; 4] {
+    let authorizer = json!({"service": "opa", "namespace": "auth", "port": 9191, "protocol": "GRPC"});
+    let rules = json!([{"deny": {"http": {"ports": [80]}, "except": {"paths": ["/a"]}}},
+        {"http": {"ports": [80], "authorizer": authorizer}}]);
+    [
+        policy("updated", &valid_spec()),
+        policy("patched", &valid_spec()),
+        policy("all-pods", &json!({"podSelector": {}, "mode": "Audit"})),
+        policy("end-users", &json!({"rules": rules})),
+    ]
+}
+
 #[test]
 fn a_mistake_in_a_policy_is_refused_or_named() {
     with_plane("a_mistake_in_a_policy_is_refused_or_named", async |lab| {
@@ -45,7 +72,7 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
         };
 
         let unknown = "unknown field, or a field without a value";
-        let mistakes = [
+        let mut mistakes = vec![
             ("/spec/rules/0", "namespaces", json!(null), unknown),
             ("/spec/rules/0", "namespace", json!(["web"]), unknown),
             ("/spec/rules/0", "namespaces", json!([]), "at least 1"),
@@ -72,13 +99,12 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
             ("", "spec", json!(null), "spec is missing"),
             ("", "spec", json!({"mtls": "Strict"}), "cannot remove spec.rules"),
         ];
-        let (mut valid, mut edited) = (Vec::new(), Vec::new());
+        mistakes.extend(invalid_rules().map(|(rule, message)| ("/spec", "rules", json!([rule]), message)));
+        let (mut valid, mut edited) = (Vec::from(other_valid_policies()), Vec::new());
         for (at, (parent, field, value, _)) in mistakes.iter().enumerate() {
             valid.push(policy(&format!("p-{at}"), &valid_spec()));
             edited.push(with_field(&format!("p-{at}"), parent, field, value.clone())?);
         }
-        valid.extend(["updated", "patched"].map(|name| policy(name, &valid_spec())));
-        valid.push(policy("all-pods", &json!({"podSelector": {}, "mode": "Audit"})));
         kubectl(&["apply"], &valid).await?;
         let refusals =
             format!("{:#}", kubectl(&["replace"], &edited).await.err().context("nothing was refused")?);
