@@ -15,6 +15,7 @@ mod last_good;
 mod locate;
 mod mesh;
 mod policies;
+mod rejected_denies;
 mod scan;
 mod split;
 pub mod untyped_objects;

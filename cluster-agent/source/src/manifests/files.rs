@@ -11,6 +11,7 @@ use super::encoding::decode;
 use super::last_good::{ManifestBackups, PendingBackups};
 use super::mesh;
 use super::policies::{check_truncation, has_policy, refuse_unsafe_updates};
+use super::rejected_denies::{PLACEHOLDER_REASON, is_placeholder, merge_duplicate, placeholders};
 use super::scan::{DirectoryListing, list, manifest_name};
 use super::{MAX_DOCUMENTS, MAX_FILES, MAX_FOLDERS, MAX_MANIFEST_BYTES};
 use crate::{ProblemOutcome, SourceEvent, SourceProblem};
@@ -254,6 +255,13 @@ impl ManifestDirectory {
         owners.iter().find(|&owner| !self.is_missing(owner)).or_else(|| owners.first())
     }
 
+    fn effective_object(&self, key: &IndexedObjectKey) -> Option<IndexedObject> {
+        let owners = self.owners.get(key)?;
+        let version = |name: &String| self.files.get(name)?.parts.get(key);
+        let others = owners.iter().filter(|name| !self.is_missing(name)).skip(1).filter_map(version);
+        Some(others.fold(version(self.effective_owner(owners)?)?.clone(), merge_duplicate))
+    }
+
     /// A manifest's name, which is its path relative to the directory.
     fn name(&self, path: &Path) -> Option<String> {
         let path = path.strip_prefix(&self.directory).ok()?;
@@ -403,8 +411,7 @@ impl ManifestDirectory {
         self.release_deleted_policies();
         let mut changes = Vec::new();
         for key in std::mem::take(&mut self.changed) {
-            let first = self.owners.get(&key).and_then(|owners| self.effective_owner(owners));
-            let now = first.and_then(|name| self.files.get(name)?.parts.get(&key)).cloned();
+            let now = self.effective_object(&key);
             if self.sent.get(&key) == now.as_ref() {
                 continue;
             }
@@ -506,7 +513,7 @@ impl ManifestDirectory {
 fn updated(
     name: &str,
     text: Result<&str, &String>,
-    before: ManifestFileState,
+    mut before: ManifestFileState,
     limit: usize,
 ) -> ManifestFileState {
     let read = text.map_err(String::clone).and_then(|text| {
@@ -526,10 +533,22 @@ fn updated(
             };
         }
     };
+    before.parts.retain(|key, _| !is_placeholder(key));
     let mut file = parsed(name, documents, before.parts);
     if has_policy(&file.parts) {
         file.policy_text =
             before.policy_text.filter(|_| !file.problems.is_empty()).or_else(|| Some(text.to_owned()));
+    }
+    if !file.problems.is_empty() {
+        for (document, policy) in placeholders(name, text, &file.parts) {
+            file.problems.push(SourceProblem {
+                document,
+                object: Some(policy.key().to_string()),
+                outcome: ProblemOutcome::LeftOut,
+                ..file_problem(name, PLACEHOLDER_REASON.to_owned())
+            });
+            file.parts.insert(policy.key(), policy);
+        }
     }
     file
 }

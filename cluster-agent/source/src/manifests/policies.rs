@@ -4,6 +4,7 @@
 //! describes, or leaves a weaker valid policy. Then the document is rejected, and the file's previous policies stay.
 
 use super::documents::{DocumentSubject, LocatedDocument, ParsedDocument};
+use super::rejected_denies::covers;
 use crate::SourceEvent;
 use sealane_agent_model::index::{FieldError, IndexChange, IndexedObject, IndexedObjectKey, IndexedPolicy};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,21 +94,23 @@ pub(super) fn refuse_unsafe_updates(
 }
 
 /// Returns the error that makes a policy update unsafe to apply. An invalid spec does replace the previous version: an empty
-/// list may be meant to revoke access.
+/// list may be meant to revoke access. But it must not drop a deny.
 fn unsafe_update(
     policy: &IndexedPolicy,
     previous: &IndexedPolicy,
     field_errors: &[FieldError],
 ) -> Option<FieldError> {
     let is_outside_spec = |field: &str| field != "spec" && !field.starts_with("spec.");
-    first_policy_error(field_errors, is_outside_spec).or_else(|| policy.emptied_field(previous))
+    let drops_deny = previous.may_deny() && !covers(policy, previous);
+    first_policy_error(field_errors, |field| drops_deny || is_outside_spec(field))
+        .or_else(|| policy.emptied_field(previous))
 }
 
 /// The first error that invalidates an AccessPolicy, among the fields whose path the predicate `wanted` accepts.
 fn first_policy_error(field_errors: &[FieldError], wanted: impl Fn(&str) -> bool) -> Option<FieldError> {
     field_errors.iter().filter(|flaw| wanted(&flaw.field)).find_map(|flaw| {
         let reason = flaw.reason.strip_suffix(IndexedPolicy::INVALID_POLICY_SUFFIX)?;
-        Some(FieldError::new(&flaw.field, reason))
+        Some(FieldError::new(&flaw.field, reason.trim_end_matches(IndexedPolicy::DENY_ALL_NOTE)))
     })
 }
 

@@ -1,5 +1,7 @@
 //! Edits a valid policy in a manifest directory, and compares the admitted callers before and after, also across a restart.
 
+mod deny;
+
 use super::super::ManifestDirectory;
 use super::super::yaml::untyped;
 use crate::{SourceEvent, SourceProblem};
@@ -8,7 +10,7 @@ use proptest::sample::{Index as Pick, select};
 use proptest::test_runner::{Config, RngSeed};
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_route::access::PolicyMode;
+use sealane_route::access::{AccessRule, PolicyMode};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -137,7 +139,8 @@ impl PolicyManifestFixture {
                         && fits(&rule.identities, &identity(cluster, namespace))
                         && (rule.ports.is_empty() || rule.ports.contains(&port))
                 });
-                if enforced.is_empty() || is_named {
+                let denies_all = enforced.iter().any(|access| access.rules == [AccessRule::deny_all()]);
+                if enforced.is_empty() || is_named && !denies_all {
                     admitted.insert((key.name.to_string(), Some(caller)));
                 }
             }
@@ -184,10 +187,11 @@ fn edit(original: &str, edited: &str) -> (Vec<SourceProblem>, bool) {
 }
 
 /// Generates a policy text with one small mutation.
-fn mutation() -> impl Strategy<Value = String> {
+fn mutation(policy: String) -> impl Strategy<Value = String> {
+    let lines: Vec<String> = policy.lines().map(str::to_owned).collect();
     let characters = select("aZ1 \t\n-:#*&!?|>[]{},'\"%".chars().collect::<Vec<_>>());
-    let character = (any::<Pick>(), 0..4, characters).prop_map(|(at, how, new)| {
-        let (mut text, at) = (POLICY.to_owned(), at.index(POLICY.len()));
+    let character = (any::<Pick>(), 0..4, characters).prop_map(move |(at, how, new)| {
+        let (mut text, at) = (policy.clone(), at.index(policy.len()));
         match how {
             0 => drop(text.remove(at)),
             1 => text.insert(at, new),
@@ -196,8 +200,8 @@ fn mutation() -> impl Strategy<Value = String> {
         }
         text
     });
-    let line = (any::<Pick>(), any::<Pick>(), 0..6, 0..9usize).prop_map(|(from, to, how, indent)| {
-        let mut lines: Vec<String> = POLICY.lines().map(str::to_owned).collect();
+    let line = (any::<Pick>(), any::<Pick>(), 0..6, 0..9usize).prop_map(move |(from, to, how, indent)| {
+        let mut lines = lines.clone();
         let (from, to) = (from.index(lines.len()), to.index(lines.len()));
         let (line, indented) = (lines[from].clone(), " ".repeat(indent) + lines[from].trim_start());
         match how {
@@ -219,7 +223,7 @@ proptest! {
     #![proptest_config(Config { cases: 128, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn mutated_policy_admits_new_callers_only_if_valid_and_explicit(edited in mutation()) {
+    fn mutated_policy_admits_new_callers_only_if_valid_and_explicit(edited in mutation(POLICY.to_owned())) {
         let (problems, is_wider) = edit(POLICY, &edited);
         prop_assert!(!is_wider || (problems.is_empty() && is_valid(&edited)), "{edited}\n{problems:?}");
     }
