@@ -19,6 +19,7 @@ Examples:
   helm template shop ./shop | sealane convert -n shop -f - -o json
 
 Add the Services and Deployments to the input: selectors and ports come from them. \
+For Istio, add all AuthorizationPolicies and RequestAuthentications of the pods, and for CUSTOM the IstioOperator or the ConfigMap istio. \
 The objects go to standard output as YAML, and each difference to standard error. \
 The exit code is 1 if an object is not converted. If it restricts access, its AccessPolicy admits nobody.";
 

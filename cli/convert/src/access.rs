@@ -1,12 +1,13 @@
 //! Builds AccessPolicies.
 //!
 //! Invariant: they admit no caller that their sources refuse. A policy whose source has an error admits nobody. The rules of all
-//! policies add up, so a denial that cannot be converted empties every policy that may select the same pods.
+//! policies add up, so a denial that cannot be converted empties every allowlist that may select the same pods.
 
 use crate::field::{Field, InputObject};
 use crate::inventory::Inventory;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
+use crate::rule_json::rule_json;
 use crate::scope::PodScope;
 use sealane_route::access::{AccessRule, PathPattern};
 use serde_json::{Value, json};
@@ -17,6 +18,8 @@ const MAX_RULES_PER_POLICY: usize = 64;
 pub(crate) const MAX_RULES: usize = 1024;
 /// An empty list of rules is invalid, so a policy that admits nobody names this identity. No cluster can have its domain.
 const NOBODY: &str = "spiffe://nobody.invalid/nobody";
+pub(crate) const MISSING_PORTS: &str = "a rule for requests needs the pods' HTTP ports: add their Service to the input, and their \
+    Deployment if the Service's targetPort is a name";
 
 /// The identity of a ServiceAccount in any cluster. Either part may have a wildcard.
 pub(crate) fn identity(namespace: &str, account: &str) -> String {
@@ -33,16 +36,6 @@ pub(crate) fn for_requests(rule: &AccessRule, field: &Field<'_>, matched: &Reque
         paths: path_patterns(field, &matched.path),
         ..rule.clone()
     }
-}
-
-fn rule_json(rule: &AccessRule) -> Value {
-    let AccessRule { identities, clusters, namespaces, ports, methods, paths, .. } = rule;
-    let identities = if rule.names_callers() { json!(identities) } else { json!(["*"]) };
-    let paths: Vec<String> = paths.iter().map(ToString::to_string).collect();
-    let fields = json!({
-        "identities": identities, "clusters": clusters, "namespaces": namespaces, "ports": ports, "methods": methods, "paths": paths,
-    });
-    if rule.is_http() { json!({"http": fields}) } else { fields }
 }
 
 /// The patterns for the paths that meet a condition, or for a part of them. No pattern means every path.
@@ -79,20 +72,46 @@ pub(crate) struct AccessPolicy<'a> {
     pub(crate) scope: PodScope,
     pub(crate) rules: Vec<AccessRule>,
     pub(crate) is_audit: bool,
+    /// Whether the source's selector was already compared with the workloads. `scope` may be only a part of it.
+    pub(crate) is_selector_checked: bool,
 }
 
 impl<'a> AccessPolicy<'a> {
     pub(crate) fn new(field: &Field<'a>, scope: PodScope, rules: Vec<AccessRule>) -> Self {
-        AccessPolicy { field: field.clone(), references: Vec::new(), scope, rules, is_audit: false }
+        AccessPolicy {
+            field: field.clone(),
+            references: Vec::new(),
+            scope,
+            rules,
+            is_audit: false,
+            is_selector_checked: false,
+        }
     }
 
-    /// Whether the policy refuses any caller.
-    fn is_restrictive(&self) -> bool {
-        !self.is_audit && !self.rules.contains(&AccessRule::default())
+    fn has_allow_rules(&self) -> bool {
+        self.rules.iter().any(|rule| !rule.is_deny())
+    }
+
+    fn is_allowlist(&self) -> bool {
+        self.rules.is_empty() || self.has_allow_rules()
+    }
+
+    /// Whether the policy refuses a caller for lack of an allow rule.
+    pub(crate) fn is_restrictive(&self) -> bool {
+        !self.is_audit && self.is_allowlist() && !self.rules.contains(&AccessRule::default())
+    }
+
+    /// The objects to print; `None` if the source has an error. Reports an invalid result as one.
+    pub(crate) fn validated_manifests(&self, inventory: &Inventory<'_>) -> Option<Vec<Value>> {
+        if self.rules.len() > MAX_RULES {
+            self.field.fail(format!("gives more than {MAX_RULES} rules"));
+        }
+        let manifests = (!self.field.object.has_errors()).then(|| self.manifests(inventory))?;
+        manifests.iter().all(|manifest| check_manifest(&self.field, manifest)).then_some(manifests)
     }
 
     /// Gives the HTTP rules without ports those of the pods' Services.
-    fn add_ports(&mut self, inventory: &Inventory<'_>) {
+    pub(crate) fn add_ports(&mut self, inventory: &Inventory<'_>) {
         let lacks_ports = |rule: &AccessRule| rule.is_http() && rule.ports.is_empty();
         if !self.rules.iter().any(lacks_ports) {
             return;
@@ -100,10 +119,7 @@ impl<'a> AccessPolicy<'a> {
         let all = inventory.pod_ports(self.scope.namespace.as_deref(), &self.scope.labels);
         let ports: Vec<u16> = all.iter().filter(|(_, is_http)| *is_http).map(|(port, _)| *port).collect();
         if ports.is_empty() {
-            self.field.fail(
-                "a rule with methods or paths needs the pods' HTTP ports: add their Service to the input, and their Deployment \
-                 if the Service's targetPort is a name",
-            );
+            self.field.fail(MISSING_PORTS);
         }
         self.rules.iter_mut().filter(|rule| lacks_ports(rule)).for_each(|rule| rule.ports.clone_from(&ports));
     }
@@ -111,7 +127,7 @@ impl<'a> AccessPolicy<'a> {
     fn manifests(&self, inventory: &Inventory<'_>) -> Vec<Value> {
         let nobody = [AccessRule::for_identities(vec![NOBODY.to_owned()])];
         let rules = if self.rules.is_empty() { &nobody[..] } else { &self.rules };
-        // Only Strict keeps plaintext callers from bypassing the rules.
+        // Only Strict keeps plaintext callers from bypassing allow rules.
         let (mode, mtls) = (self.is_audit.then_some("Audit"), self.is_restrictive().then_some("Strict"));
         let spec = |rules: &[AccessRule]| json!({"mode": mode, "mtls": mtls, "rules": rules.iter().map(rule_json).collect::<Value>()});
         rules
@@ -157,7 +173,11 @@ impl<'a> AccessPolicies<'a> {
     }
 
     fn check_selectors(&mut self, inventory: &Inventory<'_>) {
-        let policies = self.policies.iter_mut().map(|policy| (&policy.field, &mut policy.scope));
+        let policies = self
+            .policies
+            .iter_mut()
+            .filter(|policy| !policy.is_selector_checked)
+            .map(|policy| (&policy.field, &mut policy.scope));
         let closed = self.closed.iter_mut().map(|(field, scope)| (&*field, scope));
         let mtls = self.mtls.iter_mut().map(|(field, scope, _)| (&*field, scope));
         for (field, scope) in policies.chain(closed).chain(mtls) {
@@ -182,7 +202,7 @@ impl<'a> AccessPolicies<'a> {
             let mut denials = self
                 .closed
                 .iter()
-                .filter(|(_, scope)| !policy.rules.is_empty() && scope.may_overlap(&policy.scope));
+                .filter(|(_, scope)| policy.has_allow_rules() && scope.may_overlap(&policy.scope));
             if let Some((denial, _)) = denials.next() {
                 policy.field.fail(format!("its rules may admit callers that {} denies", denial.object));
             }
@@ -195,7 +215,7 @@ impl<'a> AccessPolicies<'a> {
         for policy in self.policies.iter().filter(|policy| policy.is_restrictive()) {
             restricted.entry(policy.scope.namespace.as_ref()).or_default().push(policy);
         }
-        for policy in self.policies.iter().filter(|policy| policy.is_audit) {
+        for policy in self.policies.iter().filter(|policy| policy.is_audit && policy.is_allowlist()) {
             if let Some(other) =
                 restricted.values().flatten().find(|other| other.scope.may_overlap(&policy.scope))
             {
@@ -233,17 +253,12 @@ impl<'a> AccessPolicies<'a> {
 fn finish_policy(policy: &mut AccessPolicy<'_>, inventory: &Inventory<'_>) -> Vec<Value> {
     policy.rules.dedup();
     policy.add_ports(inventory);
-    if policy.rules.len() > MAX_RULES {
-        policy.field.fail(format!("gives more than {MAX_RULES} rules"));
-    }
-    if !policy.field.object.has_errors() {
-        let manifests = policy.manifests(inventory);
-        if manifests.iter().all(|manifest| check_manifest(&policy.field, manifest)) {
-            if policy.is_restrictive() && !policy.rules.iter().all(AccessRule::names_callers) {
-                policy.field.warn("gets mtls: Strict, so plaintext callers are refused");
-            }
-            return manifests;
+    if let Some(manifests) = policy.validated_manifests(inventory) {
+        if policy.is_restrictive() && !policy.rules.iter().all(|rule| rule.is_deny() || rule.names_callers())
+        {
+            policy.field.warn("gets mtls: Strict, so plaintext callers are refused");
         }
+        return manifests;
     }
     policy.rules.clear();
     let closed: Vec<Value> =

@@ -222,7 +222,19 @@ impl<'a> Inventory<'a> {
 
     /// The ports that Services declare for the pods with these labels, and whether each is HTTP.
     pub(crate) fn pod_ports(&self, namespace: Option<&str>, selector: &Labels) -> BTreeSet<(u16, bool)> {
-        let mut found = BTreeSet::new();
+        self.target_ports(namespace, selector)
+            .into_iter()
+            .map(|(number, port)| (number, port.is_http))
+            .collect()
+    }
+
+    /// The ports of the pods with these labels, each with a Service's port that leads to it.
+    pub(crate) fn target_ports(
+        &self,
+        namespace: Option<&str>,
+        selector: &Labels,
+    ) -> Vec<(u16, &ServicePort<'a>)> {
+        let mut found = Vec::new();
         for content in self.contents(namespace) {
             let workloads: Vec<_> =
                 content.workloads.iter().filter(|it| selects(selector, &it.labels)).collect();
@@ -235,7 +247,7 @@ impl<'a> Inventory<'a> {
                         Some(name) => self.named_ports(&service.object.namespace, &service.selector, name),
                         None => [port_number(port.target).unwrap_or(port.number)].into(),
                     };
-                    found.extend(numbers.into_iter().map(|number| (number, port.is_http)));
+                    found.extend(numbers.into_iter().map(|number| (number, port)));
                 }
             }
         }

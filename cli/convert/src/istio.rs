@@ -1,7 +1,16 @@
 //! Istio's objects. All served versions of a kind have the same fields.
 
+mod authorization;
+mod call_set;
+mod conditions;
+mod custom;
+mod deny;
 mod destination_rule;
-mod security;
+mod mesh_config;
+mod peer_authentication;
+mod ports;
+mod request_authentication;
+mod targets;
 mod virtual_service;
 
 use crate::output::Output;
@@ -19,12 +28,9 @@ pub(crate) fn convert(output: &mut Output<'_>) {
         .all(NETWORKING, "VirtualService")
         .into_iter()
         .for_each(|it| virtual_service::convert(output, it));
-    inventory
-        .all(SECURITY, "AuthorizationPolicy")
-        .into_iter()
-        .for_each(|it| security::convert_authorization(output, it));
+    authorization::convert(output);
     inventory
         .all(SECURITY, "PeerAuthentication")
         .into_iter()
-        .for_each(|it| security::convert_authentication(output, it));
+        .for_each(|it| peer_authentication::convert(output, it));
 }

@@ -1,7 +1,7 @@
 //! Converts the configuration of Istio, Linkerd, SMI and Consul to Gateway API routes and Sealane's policies.
 //!
 //! Invariants: every field of a converted object is either read or reported. An AccessPolicy admits no caller that its source
-//! refuses. Every object of the result passes `sealane validate`. There is no I/O.
+//! refuses, unless a finding says so. Every object of the result passes `sealane validate`. There is no I/O.
 
 mod access;
 mod consul;
@@ -14,6 +14,7 @@ mod manifest;
 mod matches;
 mod output;
 mod routes;
+mod rule_json;
 mod scope;
 mod smi;
 
@@ -147,6 +148,8 @@ fn convert_objects(inputs: &[InputObject], options: &Options) -> Vec<Value> {
             let is_referenced = REFERENCED_KINDS.contains(&input.kind.as_str());
             let cause = if is_referenced {
                 "no converted object refers to it"
+            } else if input.kind == "IstioOperator" {
+                "only its extensionProviders are read"
             } else {
                 "this kind has no counterpart"
             };

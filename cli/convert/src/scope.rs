@@ -4,7 +4,7 @@
 use crate::field::Field;
 use crate::inventory::{Inventory, Workload, list};
 use crate::labels::{Labels, is_mesh_label, selects};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The pods that a policy applies to.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +26,40 @@ impl PodScope {
                 .labels
                 .iter()
                 .all(|(name, value)| other.labels.get(name).is_none_or(|others| others == value))
+    }
+
+    /// Whether this scope is known to have every pod of `other`.
+    pub(crate) fn covers(&self, other: &PodScope) -> bool {
+        (self.namespace.is_none() || self.namespace == other.namespace)
+            && selects(&self.labels, &other.labels)
+            && self.expressions.iter().all(|expression| other.expressions.contains(expression))
+    }
+
+    /// The pods of both scopes; `None` if there can be none.
+    pub(crate) fn intersection(&self, other: &PodScope) -> Option<PodScope> {
+        let labels: Labels = self.labels.clone().into_iter().chain(other.labels.clone()).collect();
+        let is_decided =
+            |expression: &Value| expression["key"].as_str().is_some_and(|key| labels.contains_key(key));
+        let (decided, expressions): (Vec<_>, Vec<_>) =
+            self.expressions.iter().chain(&other.expressions).cloned().partition(is_decided);
+        let namespace = self.namespace.clone().or_else(|| other.namespace.clone());
+        (self.may_overlap(other) && decided.iter().all(|expression| expression_matches(expression, &labels)))
+            .then_some(PodScope { namespace, labels, expressions })
+    }
+
+    /// Scopes that together have the pods outside `other`, which must have no expressions. `None` if they would have to leave out a
+    /// namespace.
+    pub(crate) fn without(&self, other: &PodScope) -> Option<Vec<PodScope>> {
+        if self.intersection(other).is_none() {
+            return Some(vec![self.clone()]);
+        }
+        let undecided = other.labels.iter().filter(|(name, _)| !self.labels.contains_key(*name));
+        let parts = undecided.map(|(name, value)| {
+            let mut part = self.clone();
+            part.expressions.push(json!({"key": name, "operator": "NotIn", "values": [value]}));
+            part
+        });
+        (self.namespace.is_some() || other.namespace.is_none()).then(|| parts.collect())
     }
 
     /// Whether the selector matches a workload of its namespace.

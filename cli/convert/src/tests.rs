@@ -2,6 +2,8 @@
 
 mod access;
 mod input;
+mod istio_access;
+mod istio_model;
 mod order;
 mod traffic;
 
@@ -37,6 +39,7 @@ fn manifest(short: &str) -> String {
         ("linkerd", _) => "policy.linkerd.io/v1beta3",
         ("consul", _) => "consul.hashicorp.com/v1alpha1",
         (_, "Service") => "v1",
+        (_, "IstioOperator") => "install.istio.io/v1alpha1",
         (_, "Deployment") => "apps/v1",
         (_, "AuthorizationPolicy" | "PeerAuthentication" | "RequestAuthentication") => {
             "security.istio.io/v1beta1"

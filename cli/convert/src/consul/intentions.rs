@@ -10,7 +10,8 @@ use crate::scope::PodScope;
 use sealane_route::access::AccessRule;
 
 const MAX_PERMISSIONS: usize = 128;
-const NO_EXCEPTIONS: &str = "an AccessPolicy has no exceptions";
+const NO_EXCEPTIONS: &str =
+    "such an exception is converted only if it denies one service all calls to one destination";
 
 /// One source of an object.
 struct Intention<'a> {
@@ -20,6 +21,8 @@ struct Intention<'a> {
     rules: Vec<AccessRule>,
     /// Whether it admits all requests of the caller.
     allows_all: bool,
+    /// The deny rule for an intention that refuses all calls of one service.
+    deny_rule: Option<AccessRule>,
 }
 
 impl Intention<'_> {
@@ -50,30 +53,33 @@ pub(super) fn convert(output: &mut Output<'_>) {
         };
         let inherited =
             for_many.iter().filter(|(_, other, _)| is_wider(other)).flat_map(|(.., intentions)| intentions);
+        let mut rules = Vec::new();
         for intention in intentions {
-            if intentions
-                .iter()
-                .any(|other| other.wildcards() > intention.wildcards() && intention.is_exception_to(other))
-            {
-                intention.field.fail(format!("refuses what a source with * admits, and {NO_EXCEPTIONS}"));
-            }
-            if let Some(other) = inherited.clone().find(|other| intention.is_exception_to(other)) {
-                intention
-                    .field
-                    .fail(format!("refuses what {} admits, and {NO_EXCEPTIONS}", other.field.object));
+            let wider = intentions.iter().filter(|other| other.wildcards() > intention.wildcards());
+            let Some(other) = wider.chain(inherited.clone()).find(|other| intention.is_exception_to(other))
+            else {
+                continue;
+            };
+            // A deny rule for many destinations would override the intentions for one, which have precedence in Consul.
+            match intention.deny_rule.clone().filter(|_| !scope.labels.is_empty()) {
+                Some(rule) => rules.push(rule),
+                None => intention.field.fail(format!(
+                    "refuses what a wider source of {} admits, and {NO_EXCEPTIONS}",
+                    other.field.object
+                )),
             }
         }
+        rules.extend(intentions.iter().flat_map(|it| it.rules.clone()));
+        let mut policy = AccessPolicy::new(spec, scope.clone(), rules);
+        policy.scope.reject_mesh_labels(spec);
+        policy.add_ports(inventory);
         // An intention with an error may be such an exception too.
-        if (spec.object.has_errors() || !spec.unread().is_empty())
-            && inherited.clone().any(|other| !other.rules.is_empty())
+        if inherited.clone().any(|other| !other.rules.is_empty())
+            && (!spec.unread().is_empty() || policy.validated_manifests(inventory).is_none())
         {
-            output.access.close(spec, scope.clone());
+            output.access.close(spec, policy.scope);
         } else {
-            output.access.add(AccessPolicy::new(
-                spec,
-                scope.clone(),
-                intentions.iter().flat_map(|it| it.rules.clone()).collect(),
-            ));
+            output.access.add(policy);
         }
     }
 }
@@ -143,7 +149,13 @@ fn intention<'a>(
             "the input lacks a Service {name}, so the caller is taken to be in the namespace {namespace}"
         ));
     }
+    // Without Consul namespaces, a name means the same service in every namespace of Kubernetes.
+    let deny_rule = (name != "*" && rules.is_empty()).then(|| AccessRule {
+        identities: vec![identity(stated.unwrap_or("*"), name)],
+        ..AccessRule::deny_all()
+    });
     Some(Intention {
+        deny_rule,
         field: source.clone(),
         caller: [namespace.to_owned(), name.to_owned()],
         rules,

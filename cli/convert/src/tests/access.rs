@@ -4,9 +4,10 @@ use super::*;
 
 const NOBODY: &str = "[{identities: ['spiffe://nobody.invalid/nobody']}]";
 const SERVER: &str = "linkerd:Server cart {podSelector: {matchLabels: {app: cart}}, port: 8080}";
-const ALLOW_WEB: &str = "AuthorizationPolicy all {rules: [{from: [{source: {namespaces: [web]}}]}]}";
+pub(super) const ALLOW_WEB: &str =
+    "AuthorizationPolicy all {rules: [{from: [{source: {namespaces: [web]}}]}]}";
 
-fn istio(fields: &str) -> String {
+pub(super) fn istio(fields: &str) -> String {
     format!("AuthorizationPolicy cart {{selector: {{matchLabels: {{app: cart}}}}, {fields}}}")
 }
 
@@ -23,7 +24,7 @@ fn linkerd_route(name: &str, matched: &str) -> String {
 }
 
 #[track_caller]
-fn assert_rules(objects: &[&str], rules: &str) {
+pub(super) fn assert_rules(objects: &[&str], rules: &str) {
     let expected =
         yaml(&format!("{{mtls: Strict, podSelector: {{matchLabels: {{app: cart}}}}, rules: {rules}}}"));
     assert_eq!(*converted(objects).assert_findings(&[]).spec("AccessPolicy", "cart"), expected);
@@ -31,7 +32,7 @@ fn assert_rules(objects: &[&str], rules: &str) {
 
 /// Asserts an error at this field, and that no policy admits anybody.
 #[track_caller]
-fn assert_fails_closed(objects: &[&str], field: &str) {
+pub(super) fn assert_fails_closed(objects: &[&str], field: &str) {
     let conversion = converted(objects);
     let is_reported = conversion
         .findings
@@ -50,7 +51,6 @@ fn assert_fails_closed(objects: &[&str], field: &str) {
 #[test]
 fn istio_rules_keep_their_callers_and_operations() {
     assert_rules(&[&istio("rules: []")], NOBODY);
-    assert_rules(&[&istio("action: DENY, rules: [{}]")], NOBODY);
     let rules = "rules: [{from: [{source: {principals: [cluster.local/ns/shop/sa/web]}}, {source: {namespaces: ['prod-*']}}],
         to: [{operation: {methods: [GET], paths: [/health, '/public/*']}}]}, {from: [{source: {namespaces: [bank]}}], to: [{operation: {ports: ['9090']}}]}]";
     let http = "ports: [8080], methods: [GET], paths: [/health, '/public/*']";
@@ -63,10 +63,10 @@ fn istio_rules_keep_their_callers_and_operations() {
 #[test]
 fn an_istio_restriction_without_a_counterpart_admits_nobody() {
     for (rule, field) in [
-        ("{when: [{key: source.ip, values: [10.0.0.1]}]}", "when"),
+        ("{when: [{key: source.ip, values: [10.0.0.1]}]}", "when[0].key"),
         ("{form: [{source: {namespaces: [a]}}]}", "form"),
         ("{from: {source: {namespaces: [a]}}}", "from"),
-        ("{from: [{source: {notNamespaces: [a]}}]}", "from[0].source.notNamespaces"),
+        ("{from: [{source: {notIpBlocks: [10.0.0.1]}}]}", "from[0].source.notIpBlocks"),
         ("{from: [{source: {principals: [other.example/ns/a/sa/b]}}]}", "from[0].source.principals[0]"),
         ("{from: [{source: {principals: ['cluster.local/ns/*/sa/b']}}]}", "from[0].source.principals[0]"),
         ("{to: [{operation: {paths: ['*/info']}}]}", "to[0].operation.paths[0]"),
@@ -79,9 +79,9 @@ fn an_istio_restriction_without_a_counterpart_admits_nobody() {
 }
 
 #[test]
-fn a_denial_closes_every_policy_that_may_select_its_pods() {
-    let denial = istio("action: DENY, rules: [{to: [{operation: {methods: [DELETE]}}]}]");
-    assert_fails_closed(&[&denial, ALLOW_WEB], "spec.action");
+fn an_unconverted_denial_closes_every_policy_that_may_select_its_pods() {
+    let denial = istio("action: DENY, rules: [{to: [{operation: {hosts: [admin.example]}}]}]");
+    assert_fails_closed(&[&denial, ALLOW_WEB], "spec.rules[0].to[0].operation.hosts");
     let elsewhere = converted(&[&denial, &ALLOW_WEB.replace(" all ", " bank/all ")]);
     assert_eq!(elsewhere.spec("AccessPolicy", "all")["rules"], yaml("[{namespaces: [web]}]"));
 }
@@ -161,7 +161,7 @@ fn a_traffic_target_selects_the_pods_of_its_service_account() {
 }
 
 #[test]
-fn consul_intentions_have_no_exceptions() {
+fn consul_intentions_can_except_only_whole_services() {
     let intentions = |sources: &str| {
         format!("consul:ServiceIntentions cart {{destination: {{name: cart}}, sources: [{sources}]}}")
     };
@@ -172,13 +172,16 @@ fn consul_intentions_have_no_exceptions() {
         &[&intentions(&permissions.replace("/items/", "/"))],
         "spec.sources[0].permissions[1]",
     );
-    assert_fails_closed(
+    let deny = "{deny: {identities: ['*/ns/*/sa/web']}}";
+    assert_rules(
         &[&intentions("{name: web, action: deny}, {name: '*', action: allow}")],
-        "spec.sources[0]",
+        &format!("[{deny}, {{identities: ['*/ns/*/sa/*']}}]"),
     );
     let everywhere =
         "consul:ServiceIntentions all {destination: {name: '*'}, sources: [{name: web, action: allow}]}";
-    assert_fails_closed(&[&intentions("{name: web, action: deny}"), everywhere], "spec.sources[0]");
+    let inherited = converted(&[&intentions("{name: web, action: deny}"), everywhere]);
+    assert_eq!(inherited.spec("AccessPolicy", "cart")["rules"], yaml(&format!("[{deny}]")));
+    assert_fails_closed(&[&intentions("{name: '*', action: deny}"), everywhere], "spec.sources[0]");
 }
 
 #[test]
@@ -212,7 +215,7 @@ fn a_policy_keeps_to_its_own_pods_and_namespace() {
             "spec",
         ),
         ("AuthorizationPolicy sealane-system/a {rules: [{}]}", "!spec"),
-        ("RequestAuthentication a {}", "!"),
+        ("RequestAuthentication a {}", "spec"),
     ] {
         assert!(converted(&[object]).assert_findings(&[finding]).objects.is_empty());
     }

@@ -1,0 +1,244 @@
+//! AuthorizationPolicies become AccessPolicies. They are converted together, because the policies of one pod depend on each other.
+//!
+//! Invariant: if an enforced policy that may refuse calls has an error, its pods admit nobody.
+
+use super::SECURITY;
+use super::call_set::{CallSet, CallSetError, on_ports};
+use super::conditions::{Action, RuleReader};
+use super::custom::{pods_without_allow_policy, with_authorizers};
+use super::deny::{deny_policy_rules, negated_field_rules};
+use super::mesh_config::ExtensionProviders;
+use super::ports::PodPorts;
+use super::request_authentication::RequestAuthentication;
+use super::targets::{scopes, selector_policy, targets};
+use crate::access::{AccessPolicy, MAX_RULES};
+use crate::field::{Field, InputObject};
+use crate::inventory::{Inventory, ServiceRef};
+use crate::labels::Labels;
+use crate::output::Output;
+use crate::scope::PodScope;
+use sealane_route::access::{AccessRule, Authorizer};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The values of `istio.io/dry-run` that Istio reads as true.
+const TRUE_VALUES: [&str; 6] = ["true", "True", "TRUE", "t", "T", "1"];
+
+/// An AuthorizationPolicy, for one of its targets.
+pub(super) struct AuthorizationPolicy<'a> {
+    pub(super) spec: Field<'a>,
+    action: Action,
+    pub(super) is_dry_run: bool,
+    pub(super) scope: PodScope,
+    pub(super) ports: PodPorts,
+    /// The calls that its rules match; none if it could not be read. In an ALLOW policy, each set of requests names its ports.
+    pub(super) calls: Vec<CallSet>,
+    pub(super) authorizer: Option<Arc<Authorizer>>,
+}
+
+impl<'a> AuthorizationPolicy<'a> {
+    fn access_policy(&self, scope: PodScope, mut rules: Vec<AccessRule>) -> AccessPolicy<'a> {
+        let mut seen = BTreeSet::new();
+        rules.retain(|rule| seen.insert(rule.clone()));
+        let policy = AccessPolicy {
+            is_audit: self.is_dry_run,
+            is_selector_checked: true,
+            ..AccessPolicy::new(&self.spec, scope, rules)
+        };
+        if !self.is_dry_run
+            && !policy.is_restrictive()
+            && policy.rules.iter().any(|rule| rule.is_deny() && rule.names_callers())
+        {
+            self.spec.warn("a deny rule that names callers also refuses plaintext callers, unlike in Istio");
+        }
+        policy
+    }
+
+    fn warn_if_authorizer_is_selected(&self, inventory: &Inventory<'_>) {
+        let Some(Authorizer { service, .. }) = self.authorizer.as_deref() else { return };
+        let service = ServiceRef::new(service.namespace.as_str(), service.name.as_str());
+        let labels = inventory.service(&service).map(|it| it.selector.clone()).unwrap_or_default();
+        if self.scope.covers(&PodScope::new(&service.namespace, labels)) {
+            self.spec.warn(format!(
+                "also selects the pods of {service}: a policy that makes an authorizer ask itself is invalid"
+            ));
+        }
+    }
+}
+
+pub(super) fn convert(output: &mut Output<'_>) {
+    let inventory = output.inventory;
+    let providers = ExtensionProviders::read(inventory);
+    let authentications = inventory.all(SECURITY, "RequestAuthentication");
+    let authentications: Vec<_> =
+        authentications.into_iter().map(|it| RequestAuthentication::read(inventory, it)).collect();
+    let (mut allows, mut customs) = (Vec::new(), Vec::new());
+    for object in inventory.all(SECURITY, "AuthorizationPolicy") {
+        for policy in read(inventory, object, &authentications, &providers) {
+            match policy.action {
+                Action::Allow => allows.push(policy),
+                Action::Custom => customs.push(policy),
+                Action::Deny => add_deny(output, &policy),
+            }
+        }
+    }
+    customs.iter().for_each(|policy| add_custom(output, policy, &allows, &customs));
+    allows.iter().for_each(|policy| add_allow(output, policy, &allows, &customs));
+}
+
+/// The policy's action; `None` if it refuses no call.
+fn read_action(spec: &Field<'_>, is_dry_run: bool) -> Option<Action> {
+    let field = spec.get("action");
+    let action = match field.text() {
+        None if !field.is_set() || field.peek() == "" => return Some(Action::Allow),
+        Some("ALLOW") => return Some(Action::Allow),
+        Some("DENY") => Some(Action::Deny),
+        Some("CUSTOM") if !is_dry_run => Some(Action::Custom),
+        Some("CUSTOM" | "AUDIT") => None,
+        _ => {
+            field.fail("must be ALLOW, DENY, AUDIT or CUSTOM");
+            Some(Action::Deny)
+        }
+    };
+    if action.is_none() {
+        spec.accept();
+        field.warn(match field.peek() == "CUSTOM" {
+true => "is not converted: a dry run refuses no caller here, although some versions of Istio enforce it for CUSTOM",
+false => "is not converted: the policy refuses no caller",
+});
+    }
+    action
+}
+
+fn read<'a>(
+    inventory: &Inventory<'_>,
+    object: &'a InputObject,
+    authentications: &[RequestAuthentication<'_>],
+    providers: &ExtensionProviders,
+) -> Vec<AuthorizationPolicy<'a>> {
+    let spec = object.access_spec();
+    let is_dry_run = object.annotations().get("istio.io/dry-run").accept_if(&TRUE_VALUES);
+    let Some(action) = read_action(&spec, is_dry_run) else { return Vec::new() };
+    let (mut scopes, rules) = (scopes(inventory, &spec), spec.get("rules"));
+    rules.reject_null_items();
+    if !spec.get("selector").is_set() && !spec.get("targetRef").is_set() {
+        spec.alternatives("targetRefs");
+    }
+    if scopes.len() < targets(&spec).len() {
+        rules.accept();
+        // An unknown target, such as a waypoint, may protect any pod of the namespace.
+        if action != Action::Allow {
+            let is_mesh_wide = targets(&spec).iter().any(|target| target.peek()["kind"] == "GatewayClass");
+            scopes = vec![if is_mesh_wide {
+                PodScope::default()
+            } else {
+                PodScope::new(&object.namespace, Labels::new())
+            }];
+        }
+    }
+    let provider = (action == Action::Custom).then(|| spec.get("provider").get("name"));
+    let authorizer = provider.and_then(|name| providers.authorizer(inventory, &name)).map(Arc::new);
+    let trust_domain = &inventory.options.trust_domain;
+    let for_target = |mut scope: PodScope| {
+        let reader =
+            || RuleReader { action, trust_domain, scope: &scope, authentications, has_http_condition: false };
+        let mut calls: Vec<_> =
+            rules.items().iter().flat_map(|rule| reader().read(rule)).take(MAX_RULES + 1).collect();
+        if calls.len() > MAX_RULES {
+            rules.accept();
+            spec.fail(CallSetError::TooManyRules.to_string());
+        }
+        scope.reject_mesh_labels(&spec);
+        let ports = PodPorts::new(inventory, &scope);
+        if action == Action::Allow {
+            let with_ports = |set: CallSet| match set.is_http() {
+                true => {
+                    Some(CallSet { rule: on_ports(&set.rule, &ports.http_ports(&set.rule, &spec))?, ..set })
+                }
+                false => Some(set),
+            };
+            calls = calls.into_iter().filter_map(with_ports).filter_map(CallSet::simplified).collect();
+        }
+        AuthorizationPolicy {
+            spec: spec.clone(),
+            action,
+            is_dry_run,
+            scope,
+            ports,
+            calls,
+            authorizer: authorizer.clone(),
+        }
+    };
+    let mut policies: Vec<_> = scopes.into_iter().map(for_target).collect();
+    object.report_unread();
+    for policy in &mut policies {
+        policy.scope.warn_if_unmatched(&spec, inventory);
+        if object.has_errors() {
+            policy.calls.clear();
+        }
+    }
+    policies
+}
+
+fn add_deny<'a>(output: &mut Output<'a>, policy: &AuthorizationPolicy<'a>) {
+    let converted = policy.access_policy(policy.scope.clone(), deny_policy_rules(policy));
+    match converted.validated_manifests(output.inventory) {
+        None if policy.is_dry_run => {
+            policy.spec.object.root().fail("is not converted: its calls are not audited")
+        }
+        None => output.access.close(&policy.spec, converted.scope),
+        Some(_) if converted.rules.is_empty() => {
+            policy.spec.warn("is not converted: the policy refuses no caller")
+        }
+        Some(_) => output.access.add(converted),
+    }
+}
+
+fn add_custom<'a>(
+    output: &mut Output<'a>,
+    policy: &AuthorizationPolicy<'a>,
+    allows: &[AuthorizationPolicy<'a>],
+    customs: &[AuthorizationPolicy<'a>],
+) {
+    let (inventory, spec) = (output.inventory, &policy.spec);
+    let scopes = if policy.calls.is_empty() { Vec::new() } else { pods_without_allow_policy(policy, allows) };
+    let parts = with_authorizers(inventory, spec, scopes, &[AccessRule::default()], customs);
+    if spec.object.has_errors() {
+        return output.access.close(spec, policy.scope.clone());
+    }
+    if policy.calls.is_empty() {
+        return spec.warn("is not converted: the policy refuses no caller");
+    }
+    policy.warn_if_authorizer_is_selected(inventory);
+    parts.into_iter().for_each(|(scope, rules)| output.access.add(policy.access_policy(scope, rules)));
+}
+
+fn add_allow<'a>(
+    output: &mut Output<'a>,
+    policy: &AuthorizationPolicy<'a>,
+    allows: &[AuthorizationPolicy<'a>],
+    customs: &[AuthorizationPolicy<'a>],
+) {
+    let (inventory, spec) = (output.inventory, &policy.spec);
+    let is_at_waypoint = !policy.is_dry_run && !targets(spec).is_empty();
+    if let Some(other) = is_at_waypoint.then(|| selector_policy(inventory, &policy.scope)).flatten() {
+        spec.fail(format!(
+            "a call must also pass {other}, but the rules of AccessPolicies add up: merge the two"
+        ));
+        return output.access.close(spec, policy.scope.clone());
+    }
+    let denies = negated_field_rules(policy, allows)
+        .inspect_err(|error| spec.fail(error.to_string()))
+        .unwrap_or_default();
+    let rules: Vec<_> = policy.calls.iter().map(|set| set.rule.clone()).collect();
+    let customs = if policy.is_dry_run { &[] } else { customs };
+    let parts = with_authorizers(inventory, spec, vec![policy.scope.clone()], &rules, customs);
+    if spec.object.has_errors() {
+        return output.access.add(policy.access_policy(policy.scope.clone(), Vec::new()));
+    }
+    for (scope, rules) in parts {
+        // A policy with only deny rules would admit all other calls.
+        let rules = if rules.is_empty() { rules } else { [denies.clone(), rules].concat() };
+        output.access.add(policy.access_policy(scope, rules));
+    }
+}

@@ -1,0 +1,47 @@
+//! The ports of a policy's pods. Istio's conditions on requests apply to all ports, but an `http` rule must name its own.
+
+use crate::access::MISSING_PORTS;
+use crate::field::Field;
+use crate::inventory::Inventory;
+use crate::scope::PodScope;
+use sealane_route::access::AccessRule;
+use std::collections::BTreeSet;
+
+/// The ports that the pods' Services declare.
+pub(super) struct PodPorts {
+    pub(super) all: Vec<u16>,
+    http: Vec<u16>,
+    /// The ports with another declared protocol. Istio reads no request on them.
+    tcp: Vec<u16>,
+}
+
+impl PodPorts {
+    pub(super) fn new(inventory: &Inventory<'_>, scope: &PodScope) -> Self {
+        let [mut all, mut http, mut tcp] = <[BTreeSet<u16>; 3]>::default();
+        for (number, port) in inventory.target_ports(scope.namespace.as_deref(), &scope.labels) {
+            all.insert(number);
+            http.extend(port.is_http.then_some(number));
+            tcp.extend((!port.is_http && !port.is_undeclared).then_some(number));
+        }
+        let [all, http, tcp] = [all, http, tcp].map(Vec::from_iter);
+        PodPorts { all, http, tcp }
+    }
+
+    pub(super) fn tcp_only(&self) -> Vec<u16> {
+        self.tcp.iter().copied().filter(|port| !self.http.contains(port)).collect()
+    }
+
+    /// The ports on which a rule's requests are checked. Reports it if neither the rule nor a Service names one.
+    pub(super) fn http_ports(&self, rule: &AccessRule, field: &Field<'_>) -> Vec<u16> {
+        let mut ports = if rule.ports.is_empty() { self.http.clone() } else { rule.ports.clone() };
+        if ports.is_empty() {
+            field.fail(MISSING_PORTS);
+        }
+        let tcp_only = self.tcp_only();
+        ports.retain(|port| !tcp_only.contains(port));
+        for port in ports.iter().filter(|port| self.tcp.contains(port)) {
+            field.warn(format!("port {port} is treated as HTTP at all these pods, although a Service declares another protocol for it"));
+        }
+        ports
+    }
+}

@@ -1,0 +1,154 @@
+//! A RequestAuthentication gives the issuers for the conditions on tokens. It requires no token, so it gives no policy itself.
+
+use super::call_set::{intersect_tokens, matches_wildcard};
+use super::targets::{scopes, targets};
+use crate::field::{Field, InputObject};
+use crate::inventory::Inventory;
+use crate::scope::PodScope;
+use sealane_route::access::TokenRule;
+
+pub(super) struct RequestAuthentication<'a> {
+    object: &'a InputObject,
+    scopes: Vec<PodScope>,
+    /// Without audiences, a rule stands for any audience.
+    issuers: Vec<TokenRule>,
+}
+
+impl<'a> RequestAuthentication<'a> {
+    pub(super) fn read(inventory: &Inventory<'_>, object: &'a InputObject) -> Self {
+        let spec = object.access_spec();
+        let issuers: Vec<_> = spec.get("jwtRules").items().iter().map(jwt_rule).collect();
+        let scopes = scopes(inventory, &spec);
+        object.report_unread();
+        spec.warn(if issuers.is_empty() {
+            "is not converted: it names no issuer"
+        } else {
+            "admits more than in Istio: a token is verified only if a rule requires one, so other requests reach the application \
+             even with an invalid token. A required token needs exp, but no sub"
+        });
+        RequestAuthentication { object, scopes, issuers }
+    }
+}
+
+fn jwt_rule(rule: &Field<'_>) -> TokenRule {
+    let (issuer, uri) = (rule.get("issuer"), rule.get("jwksUri"));
+    let (keys, address) = (rule.get("jwks").text(), uri.text());
+    let fetched = if address.is_some() { &uri } else { &issuer };
+    if keys.is_none() && fetched.text().is_some_and(|url| !url.starts_with("https://")) {
+        fetched.fail("keys are fetched only over HTTPS: set an https jwksUri, or put the keys into jwks");
+    }
+    check_token_location(rule);
+    if !rule.get("forwardOriginalToken").flag() {
+        rule.warn("Istio removes the token from the request, but here the application gets it");
+    }
+    for field in
+        ["outputPayloadToHeader", "outputClaimToHeaders"].iter().flat_map(|name| rule.get(name).unread())
+    {
+        field.reject(
+            "has no counterpart, so a client could forge these headers: let the application read the token, and remove this field",
+        );
+    }
+    for field in ["timeout", "spaceDelimitedClaims"].iter().flat_map(|name| rule.get(name).unread()) {
+        field.accept();
+        field.warn("has no counterpart, and is left out");
+    }
+    TokenRule {
+        issuer: issuer.required_text().unwrap_or_default().to_owned(),
+        audiences: rule.get("audiences").texts().into_iter().map(str::to_owned).collect(),
+        key_set: keys.or(address).unwrap_or_default().trim().to_owned(),
+        ..TokenRule::default()
+    }
+}
+
+fn check_token_location(rule: &Field<'_>) {
+    let is_bearer = |header: &Field<'_>| {
+        header.get("name").text().is_some_and(|name| name.eq_ignore_ascii_case("authorization"))
+            && header.get("prefix").text().is_some_and(|prefix| prefix.trim_end() == "Bearer")
+    };
+    let (bearer, headers): (Vec<_>, Vec<_>) =
+        rule.get("fromHeaders").items().into_iter().partition(is_bearer);
+    for other in [headers, rule.get("fromParams").items(), rule.get("fromCookies").items()].concat() {
+        const REASON: &str = "has no counterpart: a token is read only from Authorization: Bearer";
+        other.accept();
+        if bearer.is_empty() { other.fail(REASON) } else { other.warn(REASON) }
+    }
+}
+
+/// The issuers that all these pods trust.
+pub(super) fn trusted_issuers(
+    all: &[RequestAuthentication<'_>],
+    pods: &PodScope,
+    field: &Field<'_>,
+) -> Vec<TokenRule> {
+    let mut trusted = Vec::new();
+    // A waypoint and a pod's own proxy do not share verified tokens.
+    let is_at_pod = |object: &InputObject| targets(&object.access_spec()).is_empty();
+    let at_same_proxy = all.iter().filter(|it| is_at_pod(it.object) == is_at_pod(field.object));
+    for RequestAuthentication { object, scopes, issuers } in at_same_proxy {
+        if scopes.iter().any(|scope| scope.covers(pods)) {
+            if object.has_errors() {
+                field.fail(format!("depends on {object}, which has errors"));
+            }
+            trusted.extend_from_slice(issuers);
+        } else if scopes.iter().any(|scope| scope.may_overlap(pods)) {
+            field.warn(format!(
+                "accepts no token of {object}, which may select only some of this policy's pods"
+            ));
+        }
+    }
+    if trusted.is_empty() {
+        field.fail("needs a RequestAuthentication for all pods of this policy: add it to the input. Both or neither must have targetRefs");
+    }
+    trusted.sort();
+    trusted.dedup();
+    trusted
+}
+
+fn with_claim(issuer: &TokenRule, name: &str, values: Vec<String>) -> TokenRule {
+    TokenRule { claims: [(name.to_owned(), values)].into(), ..issuer.clone() }
+}
+
+/// The tokens with one of these principals, which have the form `ISSUER/SUBJECT`.
+pub(super) fn principal_tokens(issuers: &[TokenRule], list: &Field<'_>) -> Vec<TokenRule> {
+    let mut principals = Vec::new();
+    for item in list.items() {
+        let Some(text) = item.required_text() else { continue };
+        // Istio splits at the last slash. If the text begins with a wildcard, it reads a second one literally.
+        match text.rsplit_once('/') {
+            None if text == "*" || text.find('*') == Some(text.len() - 1) => principals.push((text, "*")),
+            Some((issuer, "*")) if !issuer.contains('*') => principals.push((issuer, "*")),
+            Some(parts) if text.rfind('*').is_none_or(|at| at == 0) => principals.push(parts),
+            _ => item.fail("must be *, ISSUER/* or ISSUER/SUBJECT: a claim is compared as a whole"),
+        }
+    }
+    let of_issuer = |issuer: &TokenRule| {
+        let own = principals.iter().filter(|(pattern, _)| matches_wildcard(pattern, &issuer.issuer));
+        let subjects: Vec<String> = own.map(|(_, subject)| (*subject).to_owned()).collect();
+        match subjects.iter().any(|subject| subject == "*") {
+            true => Some(issuer.clone()),
+            false => (!subjects.is_empty()).then(|| with_claim(issuer, "sub", subjects)),
+        }
+    };
+    issuers.iter().filter_map(of_issuer).collect()
+}
+
+/// The tokens whose claim has one of these values.
+pub(super) fn claim_tokens(issuers: &[TokenRule], name: &str, list: &Field<'_>) -> Vec<TokenRule> {
+    let values: Vec<String> = list.texts().into_iter().map(str::to_owned).collect();
+    if name != "iss" && values.iter().any(|value| value.starts_with('*') || value.ends_with('*')) {
+        list.fail("may have no wildcard: a claim is compared as a whole");
+    }
+    if name == "scp" {
+        list.warn("may admit more than in Istio: scp is always split at spaces");
+    }
+    if values.iter().any(|value| value.parse::<bool>().is_ok() || value.parse::<serde_json::Number>().is_ok())
+    {
+        list.warn("admits more than in Istio: the claim also matches as a JSON number or boolean");
+    }
+    let of_issuer = |issuer: &TokenRule| match name {
+        "iss" => values.iter().any(|value| matches_wildcard(value, &issuer.issuer)).then(|| issuer.clone()),
+        "aud" => intersect_tokens(issuer, &TokenRule { audiences: values.clone(), ..issuer.clone() }).ok()?,
+        _ => Some(with_claim(issuer, name, values.clone())),
+    };
+    issuers.iter().filter_map(of_issuer).collect()
+}

@@ -1,0 +1,180 @@
+//! Istio's DENY, negated fields, tokens and CUSTOM: the printed rules and the findings.
+
+use super::access::{ALLOW_WEB, assert_fails_closed, assert_rules, istio};
+use super::*;
+
+const LOGIN: &str = "RequestAuthentication login {jwtRules: [{issuer: 'https://a.example', audiences: [cart], forwardOriginalToken: true}]}";
+const REQUIRE_TOKEN: &str = "action: DENY, rules: [{from: [{source: {notRequestPrincipals: ['*']}}], to: [{operation: {ports: ['8080'], notPaths: [/health]}}]}]";
+const CUSTOM: &str =
+    "action: CUSTOM, provider: {name: login}, rules: [{to: [{operation: {notPaths: [/health]}}]}]";
+const AUTHORIZER: &str = "service: login, namespace: auth, port: 80, protocol: HTTP";
+
+fn mesh_config(fields: &str) -> String {
+    format!(
+        "{{extensionProviders: [{{name: login, envoyExtAuthzHttp: {{service: login.auth.svc.cluster.local, port: '80', {fields}}}}}]}}"
+    )
+}
+
+fn operator(fields: &str) -> String {
+    format!("IstioOperator mesh {{meshConfig: {}}}", mesh_config(fields))
+}
+
+impl Conversion {
+    #[track_caller]
+    fn assert_reason(&self, text: &str) -> &Self {
+        assert!(self.findings.iter().any(|it| it.reason.contains(text)), "{:#?}", self.findings);
+        self
+    }
+
+    fn rules(&self, name: &str) -> Value {
+        self.spec("AccessPolicy", name)["rules"].clone()
+    }
+}
+
+#[test]
+fn a_deny_in_the_root_namespace_is_cluster_wide_and_a_dry_run_is_audited() {
+    let deny = manifest(
+        "AuthorizationPolicy istio-system/a {action: DENY, rules: [{from: [{source: {notNamespaces: [ops]}}]}]}",
+    );
+    let rules = "rules: [{deny: {identities: ['*'], except: {namespaces: [ops]}}}]";
+    let enforced = converted(&[&deny]);
+    assert_eq!(enforced.assert_findings(&[]).objects[0]["metadata"]["namespace"], "sealane-system");
+    assert_eq!(enforced.objects[0]["spec"], yaml(rules));
+    let dry_run = deny.replace("name: a,", "name: a, annotations: {istio.io/dry-run: 'True'},");
+    let audited = converted(&[&dry_run, ALLOW_WEB]);
+    assert_eq!(
+        *audited.assert_findings(&[]).spec("AccessPolicy", "a"),
+        yaml(&format!("{{mode: Audit, {rules}}}"))
+    );
+    let failed = converted(&[&dry_run.replace("notNamespaces", "ipBlocks"), ALLOW_WEB]);
+    assert_eq!(failed.assert_reason("not audited").rules("all"), yaml("[{namespaces: [web]}]"));
+    converted(&[&deny.replace("notNamespaces", "namespaces")]).assert_reason("also refuses plaintext");
+    converted(&["IstioOperator mesh {meshConfig: {rootNamespace: mesh}}"])
+        .assert_reason("--istio-root-namespace mesh");
+}
+
+#[test]
+fn a_deny_for_requests_without_ports_also_denies_the_other_ports() {
+    let conversion =
+        converted(&[&istio("action: DENY, rules: [{to: [{operation: {paths: ['/admin/*']}}]}]")]);
+    assert_eq!(
+        conversion.assert_reason("refuses its callers on all others").rules("cart"),
+        yaml(
+            "[{deny: {http: {ports: [8080], paths: ['/admin/*']}}}, {deny: {identities: ['*'], except: {ports: [8080]}}}]"
+        )
+    );
+}
+
+#[test]
+fn a_deny_with_any_error_closes_the_allow_policies() {
+    for (fields, field) in [
+        ("rules: [{to: [{operation: {paths: ['/admin*']}}]}]", "spec.rules[0].to[0].operation.paths[0]"),
+        (
+            "rules: [{from: [{source: {requestPrincipals: ['*']}}]}]",
+            "spec.rules[0].from[0].source.requestPrincipals",
+        ),
+        ("rules: [{from: [{source: {namespaces: [Not_A_Name]}}]}]", "spec"),
+        ("rule: [{}]", "spec.rule"),
+        ("targetRefs: [{kind: Gateway, name: waypoint}], rules: [{}]", "spec.targetRefs[0]"),
+    ] {
+        assert_fails_closed(
+            &[&format!("AuthorizationPolicy a {{action: DENY, {fields}}}"), LOGIN, ALLOW_WEB],
+            field,
+        );
+    }
+}
+
+#[test]
+fn a_negated_field_of_an_allow_rule_spares_the_calls_of_other_allow_rules() {
+    let policy = istio(
+        "rules: [{from: [{source: {principals: ['*']}}], to: [{operation: {notPaths: ['/admin/*']}}]}]",
+    );
+    let rules = "[{deny: {http: {identities: ['*'], ports: [8080], paths: ['/admin/*']}, except: {namespaces: [web]}}},
+        {http: {identities: ['*'], ports: [8080], paths: ['/*']}}]";
+    assert_rules(&[&policy, ALLOW_WEB], rules);
+}
+
+#[test]
+fn conditions_on_tokens_get_the_issuers_of_the_request_authentication() {
+    assert!(converted(&[LOGIN]).assert_reason("even with an invalid token").objects.is_empty());
+    converted(&[&LOGIN.replace("true", "false")]).assert_reason("the application gets it");
+    let token = "issuer: 'https://a.example', audiences: [cart]";
+    assert_eq!(
+        converted(&[LOGIN, &istio(REQUIRE_TOKEN)]).assert_findings(&["spec"]).rules("cart"),
+        yaml(&format!(
+            "[{{deny: {{http: {{ports: [8080]}}, exceptAny: [{{token: {{{token}}}}}, {{paths: [/health]}}]}}}}]"
+        ))
+    );
+    let allow = istio("rules: [{from: [{source: {namespaces: [web], requestPrincipals: ['https://a.example/ada']}}],
+        when: [{key: 'request.auth.claims[realm][roles]', values: [admin]}, {key: request.auth.audiences, values: [cart]}]}]");
+    let (keys, claims) = ("jwksUri: 'https://a.example/keys'", "claims: {sub: [ada], realm.roles: [admin]}");
+    assert_eq!(
+        converted(&[&LOGIN.replace("audiences: [cart]", keys), &allow])
+            .assert_findings(&["spec"])
+            .rules("cart"),
+        yaml(&format!(
+            "[{{http: {{namespaces: [web], ports: [8080], token: {{{token}, {keys}, {claims}}}}}}}]"
+        ))
+    );
+}
+
+#[test]
+fn a_token_that_cannot_be_checked_as_in_istio_admits_nobody() {
+    let deny = istio(REQUIRE_TOKEN);
+    for (added, field) in [
+        ("fromHeaders: [{name: x-token}]", "fromHeaders[0]"),
+        ("fromCookies: [session]", "fromCookies[0]"),
+        ("outputClaimToHeaders: [{header: x-user, claim: sub}]", "outputClaimToHeaders"),
+        ("jwksUri: 'http://keys.auth'", "jwksUri"),
+    ] {
+        let login = LOGIN.replace("true", &format!("true, {added}"));
+        assert_fails_closed(&[&login, &deny, ALLOW_WEB], &format!("spec.jwtRules[0].{field}"));
+    }
+    assert_fails_closed(&[&LOGIN.replace("audiences: [cart],", ""), &deny], "spec.rules[0]");
+    let at_waypoint = LOGIN.replace("jwtRules", "targetRefs: [{kind: Service, name: cart}], jwtRules");
+    assert_fails_closed(&[&at_waypoint, &deny], "spec.rules[0].from[0].source.notRequestPrincipals");
+    let of_some_pods = LOGIN.replace("jwtRules", "selector: {matchLabels: {version: v1}}, jwtRules");
+    assert_fails_closed(&[&of_some_pods, &deny], "spec.rules[0].from[0].source.notRequestPrincipals");
+}
+
+#[test]
+fn an_allow_policy_gets_the_authorizer_only_at_the_pods_of_the_custom_policy() {
+    let conversion = converted(&[&operator(""), &istio(CUSTOM), ALLOW_WEB]);
+    let http = "namespaces: [web], ports: [8080]";
+    let rules = format!(
+        "[{{http: {{{http}, authorizer: {{{AUTHORIZER}, timeout: 10s}}}}}}, {{http: {{{http}, paths: [/health]}}}}]"
+    );
+    let expected = format!("[{{mtls: Strict, podSelector: {{matchLabels: {{app: cart}}}}, rules: {rules}}},
+        {{mtls: Strict, podSelector: {{matchExpressions: [{{key: app, operator: NotIn, values: [cart]}}]}}, rules: [{{namespaces: [web]}}]}}]");
+    assert_eq!(conversion.objects.iter().map(|it| it["spec"].clone()).collect::<Value>(), yaml(&expected));
+    converted(&[&operator(""), &istio(&CUSTOM.replace("notPaths", "paths"))])
+        .assert_reason("is also asked about");
+}
+
+#[test]
+fn a_provider_of_the_config_map_keeps_its_settings() {
+    let config = mesh_config(
+        "timeout: 0.5s, failOpen: true, pathPrefix: /check, includeHeadersInCheck: [Authorization, Cookie], headersToUpstreamOnAllow: [X-User]",
+    );
+    let map = format!(
+        "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio}}, data: {{mesh: \"{config}\"}}}}"
+    );
+    assert_eq!(
+        converted(&[&map, &istio(CUSTOM)]).assert_reason("failOpen: is left out").rules("cart")[0]["http"]["authorizer"],
+        yaml(&format!(
+            "{{{AUTHORIZER}, timeout: 500ms, pathPrefix: /check, requestHeaders: [cookie], responseHeaders: [x-user]}}"
+        ))
+    );
+}
+
+#[test]
+fn a_custom_policy_without_a_usable_provider_closes_the_allow_policies() {
+    for operator in [
+        operator("").replace("name: login", "name: other"),
+        operator("").replace("auth.svc.cluster.local", "local"),
+        operator("includeRequestBodyInCheck: {maxRequestBytes: 1}"),
+        operator("headersToUpstreamOnAllow: ['x-auth-*']"),
+    ] {
+        assert_fails_closed(&[&operator, &istio(CUSTOM), ALLOW_WEB], "spec.provider.name");
+    }
+}
