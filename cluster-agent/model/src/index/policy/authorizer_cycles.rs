@@ -7,7 +7,7 @@ use super::{IndexedPolicy, PolicyKey};
 use crate::index::{AffectedKeys, ClusterIndex};
 use sealane_core::model::service::Protocol;
 use sealane_core::name::ServiceKey;
-use sealane_route::access::Authorizer;
+use sealane_route::access::{Authorizer, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The valid policies that have an authorizer, as written.
@@ -45,6 +45,9 @@ struct Edge<'a> {
     policy: &'a PolicyKey,
     rule: usize,
     next: Target<'a>,
+    /// Whether the policy is enforced, and whether it is cluster-wide. Only a cycle's policies of the lowest rank become invalid, so
+    /// neither an audit policy nor a tenant can invalidate the policy of a cluster's owner.
+    rank: (bool, bool),
 }
 
 type CallGraph<'a> = BTreeMap<Target<'a>, BTreeSet<Edge<'a>>>;
@@ -106,7 +109,9 @@ impl ClusterIndex {
             for (policy, _) in policies {
                 let Some(written) = self.authorizer_policies.get(policy) else { continue };
                 let asked = authorizers(written).filter(|(at, _)| written.rules()[*at].has_port(pod_port));
-                edges.extend(asked.map(|(rule, next)| Edge { policy, rule, next }));
+                let rank =
+                    (written.mode() == Some(PolicyMode::Enforce), self.is_system(policy.namespace.as_str()));
+                edges.extend(asked.map(|(rule, next)| Edge { policy, rule, next, rank }));
             }
         }
         edges
@@ -118,7 +123,7 @@ fn cycle_errors<'a>(graph: &CallGraph<'a>) -> BTreeMap<&'a PolicyKey, String> {
     let mut errors = BTreeMap::new();
     for (target, edges) in graph {
         for edge in edges {
-            if !errors.contains_key(edge.policy) && reaches(graph, edge.next, *target) {
+            if !errors.contains_key(edge.policy) && reaches(graph, edge, *target) {
                 let error = format!(
                     "spec.rules[{}].http.authorizer: {} would have to ask itself, because this rule applies to calls of the \
                      authorizer {}:{}; leave its pods out of podSelector, or its target port out of ports",
@@ -131,10 +136,15 @@ fn cycle_errors<'a>(graph: &CallGraph<'a>) -> BTreeMap<&'a PolicyKey, String> {
     errors
 }
 
-fn reaches<'a>(graph: &CallGraph<'a>, from: Target<'a>, to: Target<'a>) -> bool {
-    let (mut pending, mut seen) = (vec![from], BTreeSet::from([from]));
+fn reaches<'a>(graph: &CallGraph<'a>, from: &Edge<'a>, to: Target<'a>) -> bool {
+    let (mut pending, mut seen) = (vec![from.next], BTreeSet::from([from.next]));
     while let Some(target) = pending.pop().filter(|_| !seen.contains(&to)) {
-        let next = graph.get(&target).into_iter().flatten().map(|edge| edge.next);
+        let next = graph
+            .get(&target)
+            .into_iter()
+            .flatten()
+            .filter(|edge| edge.rank >= from.rank)
+            .map(|edge| edge.next);
         pending.extend(next.filter(|next| seen.insert(*next)));
     }
     seen.contains(&to)

@@ -57,8 +57,12 @@ impl IndexedPolicy {
 /// Whether a key has the word `deny`, `except` or `exceptAny`, perhaps misspelled.
 #[must_use]
 pub fn resembles_deny_key(key: &str) -> bool {
-    key.split(|c: char| !c.is_ascii_alphabetic())
-        .any(|word| resembles(word, &["deny", "except", "exceptany"]))
+    // Ordinary labels such as `demo` and `dept` are two edits from `deny`, but lack two of its letters.
+    let is_typo_of = |word: &str, name: &str| {
+        is_likely_typo(word, name) && name.chars().filter(|letter| !word.contains(*letter)).count() < 2
+    };
+    let is_deny = |word: &str| ["deny", "except", "exceptany"].iter().any(|name| is_typo_of(word, name));
+    key.to_ascii_lowercase().split(|c: char| !c.is_ascii_alphabetic()).any(is_deny)
 }
 
 fn resembles(key: &str, lowercase_names: &[&str]) -> bool {
@@ -73,7 +77,7 @@ pub(super) fn may_hold_deny(spec: &Value, header_errors: &[FieldError]) -> bool 
         spec.get("rules").is_none() || error.field.contains("rules") || resembles_deny_key(&error.field)
     };
     let field_may_deny = |(name, value): (&String, &Value)| match resembles(name, &["rules"]) {
-        true => value.as_array().is_none_or(|rules| !rules.iter().all(is_allow_rule)),
+        true => !value.is_null() && value.as_array().is_none_or(|rules| !rules.iter().all(is_allow_rule)),
         false => !resembles(name, &["podselector", "mode", "mtls"]),
     };
     header_errors.iter().any(may_be_rules)

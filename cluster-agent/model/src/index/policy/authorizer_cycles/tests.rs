@@ -73,6 +73,11 @@ fn only_the_policies_on_a_cycle_are_invalid() {
     }
     assert_eq!(invalid(&index), ["cart", "web"]);
     assert_eq!(index.policies.values().map(|policy| policy.rules().len()).collect::<Vec<_>>(), [0, 1, 0]);
+    index.apply(put(
+        "shop/web",
+        json!({"mode": "Audit", "podSelector": selecting("web"), "rules": [asking("Service", "cart", 8080)]}),
+    ));
+    assert_eq!(invalid(&index), ["web"]);
     let IndexChange::Put(web) = put("shop/web", json!({})) else { unreachable!() };
     index.apply(IndexChange::Remove(web.key()));
     assert!(invalid(&index).is_empty());

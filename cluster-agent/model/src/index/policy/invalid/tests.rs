@@ -18,7 +18,8 @@ fn invalid_policy_denies_all_only_if_it_may_hold_a_deny() {
         (json!({"rules": [port, {}]}), true),
         (json!({"rules": [port], "action": "DENY"}), true),
         (json!({"podSelector": {"rules": [{"deny": port}]}}), true),
-        (json!({"rules": null}), true),
+        (json!({"rules": null}), false),
+        (json!({"podSelector": {"matchLabels": {"demo": true}}}), false),
         (json!("text"), true),
         (json!({"rules": []}), false),
         (json!({"rule": [port]}), false),
@@ -116,8 +117,8 @@ proptest! {
         }
         let (_, policy, errors) = reduce("shop/a", spec.clone());
         prop_assert!(!errors.is_empty() && policy.access.is_some(), "{spec}");
-        // Only the previous version shows that `rules: []` had a deny.
-        let has_deny = original.may_deny() && spec["rules"] != json!([]);
+        // Only the previous version shows that empty `rules` had a deny.
+        let has_deny = original.may_deny() && spec != json!({"rules": []}) && spec != json!({"rules": null});
         prop_assert!(policy.denies_all() || !has_deny && policy.rules().is_empty(), "{spec}");
     }
 }
