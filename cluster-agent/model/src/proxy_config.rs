@@ -7,6 +7,7 @@ pub mod authz;
 mod gateway_ports;
 mod per_proxy;
 mod pod_access;
+mod sent_rules;
 mod source_workloads;
 mod status;
 pub mod wire;
@@ -16,6 +17,7 @@ pub use authz::DeniedCalls;
 pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
 pub use pod_access::SentPodAccess;
+pub use sent_rules::SentRules;
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus};
 
