@@ -386,25 +386,35 @@ impl ConfigService {
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, silent = is_silent, "proxy disconnected");
     }
 
+    /// Sends the first message of a stream. Returns the proxy's locality, or `None` if the stream has ended.
+    async fn send_welcome(
+        &self,
+        proxy: &ConnectedProxy,
+        sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
+    ) -> Option<Locality> {
+        // A pod's locality is known only after the initial sync.
+        let has_pod = matches!(proxy.role, ProxyConfigRole::Sidecar(Some(_)));
+        if has_pod && self.common.clone().wait_for(Option::is_some).await.is_err() {
+            return None;
+        }
+        let locality = self.locality(&proxy.role).unwrap_or_else(|| self.own.locality.clone());
+        if sender.send(Ok(reply(Reply::Welcome(self.welcome(&locality))))).await.is_err() {
+            return None;
+        }
+        if proxy.supports_queries {
+            // Enable diagnostic queries only now: `Welcome` must be the first message on the proxy's stream.
+            self.proxies.enable_queries(proxy.id, sender);
+        }
+        Some(locality)
+    }
+
     async fn send_config(
         &self,
         proxy: &ConnectedProxy,
         sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
     ) -> Result<(), Refusal> {
         let mut common = self.common.clone();
-        // A pod's locality is known only after the initial sync.
-        let has_pod = matches!(proxy.role, ProxyConfigRole::Sidecar(Some(_)));
-        if has_pod && common.wait_for(Option::is_some).await.is_err() {
-            return Ok(());
-        }
-        let locality = self.locality(&proxy.role).unwrap_or_else(|| self.own.locality.clone());
-        if sender.send(Ok(reply(Reply::Welcome(self.welcome(&locality))))).await.is_err() {
-            return Ok(());
-        }
-        if proxy.supports_queries {
-            // Enable diagnostic queries only now: `Welcome` must be the first message on the proxy's stream.
-            self.proxies.enable_queries(proxy.id, sender);
-        }
+        let Some(locality) = self.send_welcome(proxy, sender).await else { return Ok(()) };
         let mut last_sent = SentRoutes::new(proxy.role.clone(), proxy.namespace(), &proxy.hello);
         let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
         let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
