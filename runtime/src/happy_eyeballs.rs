@@ -48,7 +48,7 @@ where
 }
 
 /// Tries all addresses in parallel, with staggered starts.
-async fn race<T, F>(
+pub(crate) async fn race<T, F>(
     addresses: Vec<SocketAddr>,
     mark: Option<u32>,
     handshake: impl Fn(EgressStream) -> F + Clone + Send + 'static,

@@ -2,6 +2,7 @@
 
 use crate::egress::{Egress, EgressStream, EgressTarget};
 use crate::error_text::error_chain;
+use crate::happy_eyeballs;
 use http::response::Parts;
 use http::{HeaderMap, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -11,6 +12,8 @@ use hyper_util::rt::TokioIo;
 use rustls::{CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
 use sealane_trust::verify::VerifyError;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -51,9 +54,23 @@ pub enum HttpsError {
     /// No trusted root signed the server's certificate.
     #[error("{}", VerifyError::UnknownIssuer)]
     UnknownIssuer,
+    /// Connecting or the TLS handshake failed in another way. The text may quote the server's certificate.
+    #[error("{1}")]
+    Connect(ConnectFailure, String),
     /// Any other request failure.
     #[error("{0}")]
     Failed(String),
+}
+
+/// The kind of an [`HttpsError::Connect`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectFailure {
+    /// The server's certificate is invalid.
+    Certificate,
+    /// Any other TLS error.
+    Tls,
+    /// An error of DNS, the socket or the forward proxy.
+    Io(io::ErrorKind),
 }
 
 impl HttpsClient {
@@ -62,7 +79,19 @@ impl HttpsClient {
     /// # Errors
     /// Fails if there is no response. An HTTP error status is not an error here.
     pub async fn get(&self, url: &str) -> Result<(StatusCode, Bytes), HttpsError> {
-        self.exchange(url, None).await
+        self.exchange(url, None, None).await
+    }
+
+    /// Like [`HttpsClient::get`], but dials only these addresses, without DNS or a forward proxy.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`HttpsClient::get`].
+    pub async fn get_from(
+        &self,
+        url: &str,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<(StatusCode, Bytes), HttpsError> {
+        self.exchange(url, None, Some(addresses)).await
     }
 
     /// Sends a POST request and returns the status and body.
@@ -70,11 +99,16 @@ impl HttpsClient {
     /// # Errors
     /// Fails if there is no response. An HTTP error status is not an error here.
     pub async fn post(&self, url: &str, body: Bytes) -> Result<(StatusCode, Bytes), HttpsError> {
-        self.exchange(url, Some(body)).await
+        self.exchange(url, Some(body), None).await
     }
 
-    async fn exchange(&self, url: &str, posted: Option<Bytes>) -> Result<(StatusCode, Bytes), HttpsError> {
-        let (stream, request) = self.prepare_request(url, posted).await?;
+    async fn exchange(
+        &self,
+        url: &str,
+        posted: Option<Bytes>,
+        addresses: Option<Vec<SocketAddr>>,
+    ) -> Result<(StatusCode, Bytes), HttpsError> {
+        let (stream, request) = self.prepare_request(url, posted, addresses).await?;
         timeout(self.response_timeout, self.send_request(stream, request))
             .await
             .map_err(|_| HttpsError::ResponseTimeout(self.response_timeout))?
@@ -95,7 +129,7 @@ impl HttpsClient {
     /// # Errors
     /// Fails in the same cases as [`HttpsClient::open`].
     pub async fn fetch(&self, url: &str, headers: &HeaderMap) -> Result<(Parts, StreamingBody), HttpsError> {
-        let (stream, mut request) = self.prepare_request(url, None).await?;
+        let (stream, mut request) = self.prepare_request(url, None, None).await?;
         request.headers_mut().extend(headers.clone());
         let asked = async {
             let (mut sender, connection) =
@@ -117,6 +151,7 @@ impl HttpsClient {
         &self,
         url: &str,
         posted: Option<Bytes>,
+        addresses: Option<Vec<SocketAddr>>,
     ) -> Result<(TlsStream<EgressStream>, Request<Full<Bytes>>), HttpsError> {
         let uri: Uri = url.parse().map_err(|_| HttpsError::InvalidUrl)?;
         let target = EgressTarget::from_uri(&uri).filter(|t| t.tls).ok_or(HttpsError::InvalidUrl)?;
@@ -128,26 +163,30 @@ impl HttpsClient {
             .header(header::USER_AGENT, "sealane")
             .body(Full::new(posted.unwrap_or_default()))
             .map_err(|_| HttpsError::InvalidUrl)?;
-        let connected = timeout(self.connect_timeout, self.connect_tls(&target)).await;
+        let connected = timeout(self.connect_timeout, self.connect_tls(&target, addresses)).await;
         let stream = connected.map_err(|_| {
             HttpsError::ConnectTimeout(self.egress.describe_route(&target), self.connect_timeout)
         })??;
         Ok((stream, request))
     }
 
-    async fn connect_tls(&self, target: &EgressTarget) -> Result<TlsStream<EgressStream>, HttpsError> {
+    async fn connect_tls(
+        &self,
+        target: &EgressTarget,
+        addresses: Option<Vec<SocketAddr>>,
+    ) -> Result<TlsStream<EgressStream>, HttpsError> {
         let name = ServerName::try_from(target.host.clone()).map_err(|_| HttpsError::InvalidUrl)?;
         let tls = TlsConnector::from(Arc::clone(&self.tls));
         let handshake = move |stream| tls.connect(name.clone(), stream);
-        let connected = crate::happy_eyeballs::connect(&self.egress, target, None, handshake).await;
-        connected.map_err(|error| {
-            match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                    HttpsError::UnknownIssuer
-                }
-                _ => failed(&error),
-            }
-        })
+        let connected = match addresses {
+            None => happy_eyeballs::connect(&self.egress, target, None, handshake).await,
+            Some(addresses) => happy_eyeballs::race(addresses, None, handshake).await.map_err(|errors| {
+                // A TLS error from one address says more than another address that is unreachable.
+                let best = errors.into_iter().max_by_key(|error| tls_error(error).is_some());
+                best.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())
+            }),
+        };
+        connected.map_err(|error| connect_error(&error))
     }
 
     async fn send_request(
@@ -219,6 +258,22 @@ impl Drop for ConnectionTask {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+fn connect_error(error: &io::Error) -> HttpsError {
+    let failure = match tls_error(error) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            return HttpsError::UnknownIssuer;
+        }
+        Some(rustls::Error::InvalidCertificate(_)) => ConnectFailure::Certificate,
+        Some(_) => ConnectFailure::Tls,
+        None => ConnectFailure::Io(error.kind()),
+    };
+    HttpsError::Connect(failure, error_chain(error))
 }
 
 fn failed(error: &(dyn std::error::Error + 'static)) -> HttpsError {
