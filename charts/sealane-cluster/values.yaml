@@ -85,6 +85,9 @@ agent:
   # -- A Secret with your own CA, which signs the certificates of this cluster's proxies. It has the keys `tls.crt` and
   # `tls.key`, as cert-manager writes them. If empty, the agent creates a root certificate
   rootSecretName: ""
+  # -- The private CIDR ranges from which the agent may fetch the keys of token issuers, such as the address of an issuer in the
+  # cluster. Public addresses are always allowed
+  jwksAllowedRanges: []
   # -- Extra arguments for `sealane agent run`
   extraArgs: []
   # -- More environment variables, as a list of `{name: …, value: …}` or `{name: …, valueFrom: …}`: for instance `HTTPS_PROXY`

@@ -18,6 +18,7 @@ mod route_status;
 mod shutdown;
 mod source;
 mod tasks;
+mod token_keys;
 
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, UnknownDestinations, WorkloadTokenArgs};
 use crate::connection_stats::SummarySources;
@@ -309,6 +310,7 @@ impl Agent {
         };
         tasks.spawn(expiry_warning::run_expiry_monitor(watched, stop.clone()));
         let index = self.spawn_source(&tasks, &stop, &platform)?;
+        self.spawn_token_keys(&tasks, &stop);
         self.spawn_uplink(&tasks, &stop, &leadership, &index);
         let node_mode = self.spawn_node_mode(&tasks, &stop, &platform, (&index, &leadership));
         let injected = self.spawn_injection(&tasks, &stop, &platform, (&index, &leadership))?;
@@ -507,6 +509,7 @@ impl Agent {
                     catalog: c.catalog.subscribe(),
                     proxies: c.proxies.subscribe(),
                     others: c.other_replica_proxies.subscribe(),
+                    key_sets: c.key_sets.statuses.subscribe(),
                     leadership: parts.leadership.clone(),
                 };
                 let run = sealane_agent_sink::kubernetes::policies::run_policy_status_reconciler(
@@ -748,6 +751,7 @@ impl Agent {
             probes,
             proxies: c.proxies.clone(),
             subscriptions: c.subscriptions.clone(),
+            key_sets: c.key_sets.clone(),
             refuse_unknown: self.args.mesh_unknown_destinations == UnknownDestinations::Refuse,
             telemetry: self.args.telemetry.for_proxies(),
             connection_stats: c.connection_stats.clone(),

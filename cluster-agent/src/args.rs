@@ -157,6 +157,10 @@ pub struct RunArgs {
     /// databases outside the cluster. Repeat the option for several ranges. Loopback addresses are never allowed.
     #[arg(long = "allow-endpoints", value_name = "CIDR", value_parser = parse_allowed)]
     pub allowed: Vec<Cidr>,
+    /// The private, loopback or link-local address ranges from which the agent may fetch the keys of token issuers, separated by
+    /// commas. Public addresses are always allowed. Whoever can write an AccessPolicy can make the agent send HTTPS requests there.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub jwks_allowed_ranges: Vec<Cidr>,
     /// The address range from which every import gets its own address.
     #[arg(long, default_value = "240.0.0.0/16")]
     pub address_range: AddressRange,

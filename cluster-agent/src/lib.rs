@@ -17,6 +17,7 @@ pub mod route_queries;
 pub mod status;
 #[cfg(test)]
 mod test_wait;
+pub mod token_keys;
 pub mod uplink;
 
 pub use app::run;

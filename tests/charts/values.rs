@@ -93,7 +93,7 @@ const REFUSED_OF_FEDERATION: [(&str, &str, &str); 14] = [
     ("sealane-federation", "federation.trustDomain=Sealane", "/federation/trustDomain"),
 ];
 
-const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
+const REFUSED_OF_CLUSTER: [(&str, &str, &str); 28] = [
     ("sealane-cluster", "derivedServices.labels.sealane\\.dev/x=a", RESERVED_KEY_MESSAGE),
     ("sealane-cluster", "derivedServices.labels.app\\.kubernetes\\.io/managed-by=a", RESERVED_KEY_MESSAGE),
     ("sealane-cluster", "derivedServices.annotations.service\\.kubernetes\\.io/x=a", RESERVED_KEY_MESSAGE),
@@ -118,6 +118,7 @@ const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
     ("sealane-cluster", "gateway.log=info\\,", "/gateway/log"),
     ("sealane-cluster", "gateway.listenAddress=1.2.3", "/gateway/listenAddress"),
     ("sealane-cluster", "gateway.replicas=0", "/gateway/replicas"),
+    ("sealane-cluster", "agent.jwksAllowedRanges={10.0.0.1}", "/agent/jwksAllowedRanges/0"),
     ("sealane-cluster", "gateway.proxyProtocolFrom={10.0.0.0/33}", "/gateway/proxyProtocolFrom/0"),
     (
         "sealane-cluster",

@@ -150,6 +150,11 @@ true
 {{- fail (printf "cluster.gatewayAddresses: %q is no address that others can dial; gateway.listenAddress says where it listens" .) -}}
 {{- end -}}
 {{- end -}}
+{{- range .Values.agent.jwksAllowedRanges -}}
+{{- if and (contains ":" .) (not (include "sealane.ipv6" (splitList "/" . | first))) -}}
+{{- fail (printf "agent.jwksAllowedRanges: %q is not an IPv6 range such as fd00::/8" .) -}}
+{{- end -}}
+{{- end -}}
 {{- range .Values.gateway.proxyProtocolFrom -}}
 {{- if and (contains ":" .) (not (include "sealane.ipv6" (splitList "/" . | first))) -}}
 {{- fail (printf "gateway.proxyProtocolFrom: %q is no range of IPv6 addresses; one is written as in fd00::/8" .) -}}

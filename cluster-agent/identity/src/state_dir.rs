@@ -258,6 +258,12 @@ impl StateDir {
         self.0.join("local-calls.json")
     }
 
+    /// The path of the fetched keys of token issuers.
+    #[must_use]
+    pub fn token_keys(&self) -> PathBuf {
+        self.0.join("token-keys.json")
+    }
+
     /// The path of the agent's cached view: the imports and peer clusters last received from the servers.
     #[must_use]
     pub fn view(&self) -> PathBuf {

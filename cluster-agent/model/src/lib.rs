@@ -22,5 +22,6 @@ pub mod routing;
 pub mod sent_routes;
 pub mod shared_map;
 pub mod timestamp;
+pub mod token_keys;
 pub mod truncated_list;
 pub mod view;

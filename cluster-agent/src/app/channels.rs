@@ -6,6 +6,8 @@ use crate::health::gateways::{ExternalGatewayAddresses, PodInfoPublisher};
 use crate::proxy_api::local_calls::SubscriptionRegistry;
 use crate::proxy_api::registry::ProxyRegistry;
 use crate::status::StatusReceivers;
+use crate::token_keys::KeySetChannels;
+use crate::token_keys::report::KeyErrorReport;
 use crate::uplink::{
     AccessLines, CatalogStreamPublisher, ServiceErrorReceivers, ViewDiskStatus, ViewStreamState,
 };
@@ -83,6 +85,9 @@ pub(super) struct AgentChannels {
     pub(super) service_errors: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
     /// Descriptions of how AccessPolicies affect the callers of this cluster's exported services.
     pub(super) access: watch::Sender<Arc<AccessLines>>,
+    /// The keys of token issuers.
+    pub(super) key_sets: KeySetChannels,
+    pub(super) key_errors: watch::Sender<Arc<KeyErrorReport>>,
     pub(super) dns: watch::Sender<Option<DnsReport>>,
     /// The reason why sidecar injection is not working yet.
     pub(super) injection: watch::Sender<Option<String>>,
@@ -130,6 +135,8 @@ impl AgentChannels {
             outcome: watch::Sender::default(),
             service_errors: watch::Sender::default(),
             access: watch::Sender::default(),
+            key_sets: KeySetChannels::default(),
+            key_errors: watch::Sender::default(),
             dns: watch::Sender::default(),
             injection: watch::Sender::default(),
         }
@@ -161,6 +168,7 @@ impl AgentChannels {
             sink_errors: self.service_errors.subscribe(),
             refused: self.catalog_stream.refused(),
             access: self.access.subscribe(),
+            key_errors: self.key_errors.subscribe(),
         }
     }
 }

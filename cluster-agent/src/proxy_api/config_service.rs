@@ -6,6 +6,7 @@
 use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
 use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
+use crate::token_keys::{KeySetChannels, KeySetSubscriber};
 use sealane_agent_model::catalog::{LocalCluster, locality_of};
 use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, PolicyKey};
@@ -77,6 +78,8 @@ pub struct ConfigService {
     pub proxies: ProxyRegistry,
     /// The addresses that meshed sidecars subscribe to.
     pub subscriptions: SubscriptionRegistry,
+    /// The keys of token issuers.
+    pub key_sets: KeySetChannels,
     /// Whether meshed sidecars refuse calls that they cannot look up.
     pub refuse_unknown: bool,
     /// What the proxies record about requests.
@@ -104,6 +107,8 @@ struct ConnectedProxy {
     supports_gateway_ports: bool,
     /// Whether the proxy supports diagnostic queries.
     supports_queries: bool,
+    /// The key sets that the proxy's policies name.
+    key_sets: KeySetSubscriber,
     /// The proxy's features.
     hello: sealane_proto::federation::v1::Hello,
     /// The proxy's subscriptions, if it is a pod's sidecar that supports local calls.
@@ -259,6 +264,7 @@ impl ConfigService {
             supports_long_names,
             supports_gateway_ports,
             supports_queries,
+            key_sets: KeySetSubscriber::new(self.key_sets.clone(), &proxy_hello),
             hello: proxy_hello,
             subscriber,
             unlisted_pods: watch::Sender::default(),
@@ -446,8 +452,11 @@ impl ConfigService {
             let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
             // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
             // These deltas are rate limited.
-            let has_changes =
-                sent.is_none() || !upserts.is_empty() || !deletes.is_empty() || settings_changed;
+            let has_changes = sent.is_none()
+                || !upserts.is_empty()
+                || !deletes.is_empty()
+                || settings_changed
+                || proxy.key_sets.is_behind();
             if has_changes || (sent != Some(now.revision) && last.elapsed() >= REVISION_UPDATE_INTERVAL) {
                 (version, last) = (version + 1, Instant::now());
                 self.proxies.sent(proxy.id, version);
@@ -466,6 +475,7 @@ impl ConfigService {
                     subscriber.extend(&mut delta, local);
                 }
                 proxy.downgrade(&mut delta);
+                proxy.key_sets.extend(&mut delta, &self.index);
                 permit.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);
             } else {
@@ -482,6 +492,7 @@ impl ConfigService {
                 () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
                 () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
                 Ok(()) = unlisted_pods.changed() => {}
+                () = proxy.key_sets.changed() => {}
                 () = sender.closed() => return Ok(()),
             }
         }
@@ -614,7 +625,8 @@ impl ConfigService {
                 Some(Request::UndeclaredHttp(report)) => {
                     self.connection_stats.record_undeclared_http(proxy.id, report)
                 }
-                Some(Request::RefreshKeys(_)) | None => {
+                Some(Request::RefreshKeys(request)) => proxy.key_sets.request_refresh(request),
+                None => {
                     tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy")
                 }
             }

@@ -1,6 +1,7 @@
 //! Metrics, registered in one place under the prefix `sealane_agent_`.
 
 use crate::dns::DnsMetrics;
+use crate::token_keys::KeyMetrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::counter::Counter;
@@ -43,6 +44,8 @@ pub struct AgentMetrics {
     pub root_not_after: Gauge,
     /// The DNS metrics.
     pub dns: Arc<DnsMetrics>,
+    /// The metrics of key fetches for token rules.
+    pub token_keys: KeyMetrics,
     /// The metrics of the Kubernetes sink.
     pub sink: Arc<SinkMetrics>,
     /// The connection stats of this replica's proxies, by service.
@@ -95,6 +98,7 @@ impl Default for AgentMetrics {
             serving_not_after: Gauge::default(),
             root_not_after: Gauge::default(),
             dns: Arc::default(),
+            token_keys: KeyMetrics::default(),
             sink: Arc::default(),
             services: Arc::default(),
             lease_held: Gauge::default(),
@@ -109,11 +113,8 @@ impl Default for AgentMetrics {
         let r = &mut metrics.registry;
         r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
         r.register("lane_transitions", "Lanes that went up or down", metrics.lane_transitions.clone());
-        r.register(
-            "lanes_down",
-            "Other clusters that fail this cluster's probes",
-            metrics.lanes_down.clone(),
-        );
+        let down = "Other clusters that fail this cluster's probes";
+        r.register("lanes_down", down, metrics.lanes_down.clone());
         r.register("proxies", "Connected proxies", metrics.proxies.clone());
         r.register(
             "session_open",
@@ -157,6 +158,7 @@ impl Default for AgentMetrics {
         r.register("proxies_behind", behind, metrics.behind.clone());
         metrics.sink.register(r);
         metrics.dns.register(r);
+        metrics.token_keys.register(r);
         metrics
     }
 }

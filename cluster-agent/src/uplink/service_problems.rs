@@ -1,6 +1,7 @@
 //! Reports this cluster's service errors and policy denials to the servers, since they are not visible outside the cluster.
 
 use super::access_report::AccessLines;
+use crate::token_keys::report::KeyErrorReport;
 use sealane_agent_model::desired::refusal;
 use sealane_agent_source::SourceErrors;
 use sealane_core::name::ServiceKey;
@@ -24,6 +25,8 @@ pub struct ServiceErrorReceivers {
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
     /// The effect of policies on the callers of exports.
     pub access: watch::Receiver<Arc<AccessLines>>,
+    /// The keys of token issuers that cannot be fetched.
+    pub key_errors: watch::Receiver<Arc<KeyErrorReport>>,
 }
 
 impl ServiceErrorReceivers {
@@ -36,6 +39,7 @@ impl ServiceErrorReceivers {
         mark_changed_if_nonempty(&mut receivers.sink_errors);
         mark_changed_if_nonempty(&mut receivers.refused);
         mark_changed_if_nonempty(&mut receivers.access);
+        mark_changed_if_nonempty(&mut receivers.key_errors);
         receivers
     }
 
@@ -47,6 +51,7 @@ impl ServiceErrorReceivers {
             () = watch_ext::next_change(&mut self.sink_errors) => {}
             () = watch_ext::next_change(&mut self.refused) => {}
             () = watch_ext::next_change(&mut self.access) => {}
+            () = watch_ext::next_change(&mut self.key_errors) => {}
         }
     }
 
@@ -63,8 +68,11 @@ impl ServiceErrorReceivers {
             let message = all.entry(service).or_default();
             *message = if message.is_empty() { why } else { format!("{why}; {message}") };
         }
-        let message = service_errors::format_report(&errors.unread, &all, &errors.others);
-        service_errors::append_access_lines(message, &self.access.borrow_and_update())
+        let keys = self.key_errors.borrow_and_update().clone();
+        let others = [errors.others.as_slice(), &keys.policies].concat();
+        let access = [self.access.borrow_and_update().as_slice(), &keys.exports].concat();
+        let message = service_errors::format_report(&errors.unread, &all, &others);
+        service_errors::append_access_lines(message, &access)
     }
 }
 

@@ -262,6 +262,7 @@ impl UplinkFixture {
                 sink_errors: self.shown.subscribe(),
                 refused: self.answers.refused(),
                 access: watch::Sender::default().subscribe(),
+                key_errors: watch::Sender::default().subscribe(),
             },
             stream_state: self.view_stream.clone(),
             removal: self.removal.clone(),

@@ -16,6 +16,7 @@ use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus};
+use sealane_agent_model::token_keys::{KeySetStatuses, keys_ready};
 use sealane_core::labels::MANAGER_NAME;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
@@ -45,6 +46,8 @@ pub struct PolicyStatusInputs {
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The reports of other replicas' proxies.
     pub others: watch::Receiver<Vec<ProxyStatus>>,
+    /// The key sets that this replica fetches.
+    pub key_sets: watch::Receiver<Arc<KeySetStatuses>>,
     /// Whether this replica is the leader and may write.
     pub leadership: Leadership,
 }
@@ -58,7 +61,12 @@ impl PolicyStatusInputs {
             (conditions::callers(all()), conditions::uncaptured(all()), OutdatedProxies::of(all()))
         };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        conditions::desired_statuses(&index, &callers, &uncaptured, &outdated)
+        let mut wanted = conditions::desired_statuses(&index, &callers, &uncaptured, &outdated);
+        let key_sets = self.key_sets.borrow_and_update().clone();
+        for (key, status) in &mut wanted {
+            status.drafts.extend(index.policies.get(key).and_then(|policy| keys_ready(policy, &key_sets)));
+        }
+        wanted
     }
 }
 
@@ -117,6 +125,7 @@ pub async fn run_policy_status_reconciler(
             () = watch_ext::next_change(&mut inputs.catalog) => {}
             () = watch_ext::next_change(&mut inputs.proxies) => {}
             () = watch_ext::next_change(&mut inputs.others) => {}
+            () = watch_ext::next_change(&mut inputs.key_sets) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,
@@ -198,6 +207,7 @@ mod tests {
             catalog: catalog.subscribe(),
             proxies: proxies.subscribe(),
             others: others.subscribe(),
+            key_sets: watch::Sender::default().subscribe(),
             leadership: Leadership::single_replica(),
         };
         let stop = CancellationToken::new();

@@ -1,6 +1,7 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
 mod local_calls;
+mod token_keys;
 
 use super::*;
 use crate::connection_stats::SummarySources;
@@ -43,6 +44,7 @@ struct ConfigServiceFixture {
     drain: watch::Sender<Option<u32>>,
     index: Arc<RwLock<ClusterIndex>>,
     subscriptions: SubscriptionRegistry,
+    key_sets: KeySetChannels,
     /// The addresses that the next proxy lists in its hello.
     cached_addresses: Vec<Vec<u8>>,
     world: ConfigTestState,
@@ -112,7 +114,7 @@ impl ConfigServiceFixture {
             index: index.clone(),
             network: name("east"),
         };
-        let subscriptions = SubscriptionRegistry::default();
+        let (subscriptions, key_sets) = (SubscriptionRegistry::default(), KeySetChannels::default());
         let config = ConfigService {
             own: Arc::new(own),
             common: common.subscribe(),
@@ -122,6 +124,7 @@ impl ConfigServiceFixture {
             probes: probes_to,
             proxies,
             subscriptions: subscriptions.clone(),
+            key_sets: key_sets.clone(),
             refuse_unknown: false,
             telemetry: Default::default(),
             connection_stats: summaries.connection_stats.clone(),
@@ -155,6 +158,7 @@ impl ConfigServiceFixture {
             drain,
             index,
             subscriptions,
+            key_sets,
             cached_addresses: Vec::new(),
             world,
             probes,
