@@ -177,9 +177,33 @@ mod tests {
     use conditions::tests::{pod, policy};
     use http::{Method, Request, Response};
     use kube::client::Body;
+    use sealane_agent_model::index::policy::KeySource;
     use serde_json::Value;
     use std::convert::Infallible;
     use tokio::sync::mpsc;
+
+    #[test]
+    fn only_a_policy_with_tokens_has_the_condition_keys_ready() {
+        let mut inputs = PolicyStatusInputs {
+            index: Arc::default(),
+            catalog: watch::Sender::default().subscribe(),
+            proxies: watch::Sender::default().subscribe(),
+            others: watch::Sender::default().subscribe(),
+            key_sets: watch::Sender::default().subscribe(),
+            leadership: Leadership::single_replica(),
+        };
+        let index = inputs.index.clone();
+        let mut status = || {
+            let (_, wanted) = inputs.wanted().pop_first().unwrap();
+            wanted.drafts.iter().find(|draft| draft.kind == "KeysReady").map(|draft| draft.status)
+        };
+        index.write().unwrap().apply(policy(json!({"rules": [{"namespaces": ["web"]}]})));
+        assert_eq!(status(), None);
+        for policy in index.write().unwrap().policies.values_mut() {
+            policy.key_sources.insert("a".to_owned(), KeySource::Inline { jwks: Vec::new() });
+        }
+        assert_eq!(status(), Some("True"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn policy_change_in_idle_cluster_updates_status_immediately() {
