@@ -18,6 +18,8 @@ use sealane_core::state::Cluster;
 
 /// Maximum number of a cluster's configuration errors that each get their own problem.
 const MAX_PROBLEMS_PER_CLUSTER: usize = 10;
+/// The prefix of an agent's message about an AccessPolicy whose issuer's keys it cannot fetch.
+const TOKEN_KEYS_PREFIX: &str = "token keys: ";
 
 /// A configuration error that an agent reports.
 struct AgentConfigError {
@@ -35,6 +37,7 @@ pub(super) fn find<'a>(
     let mut problems = Vec::new();
     for (cluster, observation) in context.observations() {
         problems.extend(no_directory(cluster, observation));
+        problems.extend(token_keys(cluster, observation));
         let mistakes = config_errors(context, observation);
         let more = mistakes.len().saturating_sub(MAX_PROBLEMS_PER_CLUSTER);
         let first = mistakes.into_iter().take(MAX_PROBLEMS_PER_CLUSTER);
@@ -67,6 +70,23 @@ fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<P
     })
 }
 
+/// One problem for all AccessPolicies whose keys an agent cannot fetch. They often share an issuer.
+fn token_keys(cluster: &Cluster, observation: &ClusterObservation) -> Option<Problem> {
+    let name = &cluster.name;
+    let first = observation.error.lines().find_map(|line| line.strip_prefix(TOKEN_KEYS_PREFIX))?;
+    Some(Problem {
+        code: Code::ManifestInvalid,
+        severity: ProblemSeverity::Warning,
+        subject: AffectedObject::Cluster(name.clone()),
+        since: None,
+        affects: format!("{name}: the issuer's tokens get 503 once the proxies have no valid keys"),
+        message: format!("the agent of {name} cannot fetch token keys for {}", quote_untrusted(first)),
+        next_step: format!(
+            "correct the policy or restore the issuer; `sealane clusters {name}` lists each policy"
+        ),
+    })
+}
+
 fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservation) -> Vec<AgentConfigError> {
     let summary = observation.summary.as_ref().map(|(summary, _)| summary.invalid_objects.as_slice());
     let unread = summary.into_iter().flatten().filter(|unread| unread.subject != MANIFEST_DIRECTORY_SUBJECT);
@@ -75,7 +95,11 @@ fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservatio
         service: service_in(context, &unread.subject),
         message: format!("cannot use {}: {}", quote_untrusted(&unread.subject), quote_untrusted(&unread.why)),
     });
-    let lines = observation.error.lines().filter_map(|line| parse_error_line(line, summary));
+    let lines = observation
+        .error
+        .lines()
+        .filter(|line| !line.starts_with(TOKEN_KEYS_PREFIX))
+        .filter_map(|line| parse_error_line(line, summary));
     unread.chain(lines).collect()
 }
 

@@ -147,6 +147,15 @@ fn a_mistake_in_a_manifest_is_why_its_service_has_no_endpoint() {
 }
 
 #[test]
+fn failing_key_fetches_are_one_problem_and_not_an_outdated_view() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.observation("west").error =
+        "token keys: AccessPolicy shop/a: why\ntoken keys: AccessPolicy shop/b: why".to_owned();
+    assert_eq!(bench.codes(), [(Code::ManifestInvalid, cluster("west"))]);
+    assert!(bench.problems()[0].message.contains("cannot fetch token keys for AccessPolicy shop/a"));
+}
+
+#[test]
 fn per_service_agent_errors_are_reported_with_cause() {
     let mut bench = DiagnosisFixture::shop();
     let lines = [
