@@ -34,7 +34,7 @@ impl AttemptTracker {
     pub fn observe(&mut self, event: RequestEvent<'_>) -> Option<EndedAttempt> {
         match event {
             RequestEvent::Picked => self.is_picked = true,
-            RequestEvent::Sent { .. } | RequestEvent::ClientClosed => {}
+            RequestEvent::Sent { .. } | RequestEvent::ClientClosed | RequestEvent::RefusedByAuthorizer => {}
             RequestEvent::SidecarError(outcome) => self.record.sidecar_error = Some(outcome),
             RequestEvent::Response(status) => self.record.status = status,
             RequestEvent::GrpcStatus(status) => self.record.grpc_status = Some(status),

@@ -5,6 +5,7 @@ use crate::event::RequestEvent;
 use crate::identity_header::IdentityHeader;
 use crate::selector::EndpointSelector;
 use futures::future::BoxFuture;
+use http::HeaderName;
 
 /// The proxy's side of one request. Dropping it ends the request.
 pub trait Dispatch: Send {
@@ -28,6 +29,12 @@ pub trait Dispatch: Send {
     /// The header in which the application gets the caller's identity, if it asked for one. Called after the filters.
     fn identity_header(&self) -> Option<&IdentityHeader> {
         None
+    }
+
+    /// The headers that only filters may set. What the client sent under these names is removed before the plan's edits, in the same
+    /// way as for the identity header. Called after the filters.
+    fn protected_headers(&self) -> &[HeaderName] {
+        &[]
     }
 
     /// Whether an idempotent request may have its default repetition. A route can turn it off.

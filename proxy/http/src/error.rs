@@ -203,7 +203,7 @@ impl ProxyError {
     }
 }
 
-fn insert(headers: &mut HeaderMap, name: &'static str, printable: String) {
+pub(crate) fn insert(headers: &mut HeaderMap, name: &'static str, printable: String) {
     if let Ok(value) = HeaderValue::try_from(printable) {
         headers.insert(name, value);
     }

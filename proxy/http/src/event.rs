@@ -31,6 +31,8 @@ pub enum RequestEvent<'a> {
     GrpcStatus(u8),
     /// The response is an error of the called sidecar, with this meaning.
     SidecarError(Outcome),
+    /// That error is the refusal of an external authorizer, so its status says nothing about the pod.
+    RefusedByAuthorizer,
     /// The response is complete. An upgrade is complete with its head.
     ResponseEnd,
     /// The proxy answered itself.

@@ -15,6 +15,8 @@ pub enum FilterStage {
     Telemetry,
     /// Access rules.
     Access,
+    /// The external authorizer of the access rule that matched.
+    Authorizer,
     /// Rate limits. A denied request takes no token.
     RateLimit,
     /// Routes.
@@ -40,10 +42,21 @@ impl FilterAction {
     }
 }
 
+/// A request's head, for a filter that does not know the names of the headers that it needs.
+pub trait RequestFields: RouteRequest {
+    /// `HTTP/1.0`, `HTTP/1.1` or `HTTP/2`.
+    fn protocol(&self) -> &[u8];
+
+    /// The name and the value of each header line, without pseudo-headers.
+    fn fields(&self) -> Vec<(&[u8], &[u8])>;
+}
+
 /// What a filter reads and changes.
 pub struct FilterContext<'a, R, D> {
     /// The head as the client sent it, without the edits of earlier filters.
     pub request: &'a R,
+    /// The same head, with the list of its headers.
+    pub head: &'a dyn RequestFields,
     /// The edits and mirrors so far.
     pub plan: &'a mut LazyPlan,
     /// The request's [`Dispatch`](crate::Dispatch). A filter that is generic over it fits every listener.

@@ -7,6 +7,7 @@ mod client_probe;
 mod edit;
 mod request;
 mod response;
+pub(crate) mod subrequest;
 mod upstreams;
 
 use crate::budget::{self, Purpose};
@@ -122,7 +123,7 @@ pub(crate) async fn forward_mirror(
 ) -> bool {
     let (client, buffer) =
         (&mut tokio::io::join(copy, tokio::io::sink()), RequestBuffer::new(Vec::new(), limits.peer));
-    let upstreams = ClientUpstreams::new(PoolClient::for_mirror());
+    let upstreams = ClientUpstreams::new(PoolClient::for_proxy());
     let mut connection = ClientConnection { client, limits, buffer, upstreams, is_reused: false };
     let Ok(Some(head)) = connection.read_head().await else { return false };
     let after = connection.forward(head, NoFilters, &mut LazyPlan::default(), &mut dispatch).await;
@@ -257,8 +258,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             }
             Err(after) => return after,
         }
-        let (identity, plan) = (dispatch.identity_header(), plan.0.as_deref());
-        let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits, identity, plan) {
+        let plan = plan.0.as_deref();
+        let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits, dispatch, plan) {
             Ok(request) => request,
             Err(error) => return AfterRequest::Reply(error),
         };

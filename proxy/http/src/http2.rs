@@ -16,6 +16,7 @@ mod held_pings;
 mod mirror;
 mod reachability;
 mod replay;
+pub(crate) mod subrequest;
 mod wake;
 
 use crate::dispatch::Dispatch;

@@ -19,11 +19,7 @@ pub struct IdentityHeader {
 impl IdentityHeader {
     /// Removes the header from HTTP/2 headers or trailers.
     pub(crate) fn remove_from(&self, headers: &mut HeaderMap) {
-        let forged: Vec<_> =
-            headers.keys().filter(|name| is_same_name(name.as_ref(), self.name.as_ref())).cloned().collect();
-        for name in forged {
-            headers.remove(name);
-        }
+        remove_forged(headers, std::slice::from_ref(&self.name));
     }
 
     /// Replaces what the client sent in HTTP/2 headers with the proxy's value.
@@ -32,6 +28,17 @@ impl IdentityHeader {
         if let Some(value) = &self.value {
             // This fails only for tens of thousands of headers. The application then sees a caller without identity.
             let _ = headers.try_insert(&self.name, value.clone());
+        }
+    }
+}
+
+/// Removes the HTTP/2 headers or trailers that some server reads as one of `names`.
+pub(crate) fn remove_forged(headers: &mut HeaderMap, names: &[HeaderName]) {
+    for owned in names {
+        let forged: Vec<_> =
+            headers.keys().filter(|name| is_same_name(name.as_ref(), owned.as_ref())).cloned().collect();
+        for name in forged {
+            headers.remove(name);
         }
     }
 }

@@ -27,6 +27,7 @@ mod plan;
 mod pool;
 mod proxy_status;
 mod read;
+mod refusal;
 mod refuse;
 mod repair;
 mod request_limiter;
@@ -34,13 +35,16 @@ mod selector;
 mod settings;
 mod steps;
 mod stream;
+pub mod subrequest;
 mod write_batch;
 
 pub use attempt::{AttemptTracker, EndedAttempt};
 pub use dispatch::Dispatch;
 pub use error::{ProxyError, ProxyErrorKind};
 pub use event::{AttemptFailure, RequestEvent};
-pub use filter::{FilterAction, FilterContext, FilterList, FilterStage, NoFilters, RequestFilter};
+pub use filter::{
+    FilterAction, FilterContext, FilterList, FilterStage, NoFilters, RequestFields, RequestFilter,
+};
 pub use identity_header::IdentityHeader;
 pub use limits::{Limits, PeerBucket};
 pub use mirror::{MirrorReceiver, MirrorSender, mirror_channel};
@@ -48,6 +52,7 @@ pub use mirror_task::forward_mirror;
 pub use plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
+pub use refusal::AuthorizerRefusal;
 pub use refuse::refuse;
 #[cfg(any(test, fuzzing))]
 pub use repair::check::fuzz_repair;

@@ -2,6 +2,8 @@
 
 use crate::error::ProxyError;
 use crate::mirror::MirrorSender;
+use crate::refusal::AuthorizerRefusal;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -50,6 +52,8 @@ pub enum LocalResponse {
     Error(ProxyError),
     /// A response without a body, such as a redirect.
     Empty(StatusCode),
+    /// The response that an external authorizer chose, with `Proxy-Status`.
+    Refusal(Box<AuthorizerRefusal>),
 }
 
 impl LocalResponse {
@@ -57,6 +61,7 @@ impl LocalResponse {
         match self {
             LocalResponse::Error(error) => Some(error),
             LocalResponse::Empty(_) => None,
+            LocalResponse::Refusal(refusal) => Some(&refusal.error),
         }
     }
 
@@ -65,17 +70,22 @@ impl LocalResponse {
         match self {
             LocalResponse::Error(error) => error.status(),
             LocalResponse::Empty(status) => status.as_u16(),
+            LocalResponse::Refusal(refusal) => refusal.status.as_u16(),
         }
     }
 
     /// The HTTP/1 head and body.
-    pub(crate) fn to_http1(&self, closes: bool) -> (String, String) {
+    pub(crate) fn to_http1(&self, closes: bool) -> (Vec<u8>, Bytes) {
         let connection = if closes { "Connection: close\r\n" } else { "" };
         match self {
-            LocalResponse::Error(error) => error.to_http1_parts(connection),
+            LocalResponse::Error(error) => {
+                let (head, body) = error.to_http1_parts(connection);
+                (head.into(), body.into())
+            }
+            LocalResponse::Refusal(refusal) => (refusal.to_http1(connection), refusal.sent_body()),
             LocalResponse::Empty(status) => {
                 let length = if *status == StatusCode::NO_CONTENT { "" } else { "Content-Length: 0\r\n" };
-                (format!("HTTP/1.1 {status}\r\n{length}{connection}\r\n"), String::new())
+                (format!("HTTP/1.1 {status}\r\n{length}{connection}\r\n").into(), Bytes::new())
             }
         }
     }
@@ -84,6 +94,7 @@ impl LocalResponse {
     pub(crate) fn to_http2(&self, is_grpc: bool) -> (Response<()>, Option<u8>) {
         match self {
             LocalResponse::Error(error) => (error.to_http2(is_grpc), is_grpc.then(|| error.grpc_status())),
+            LocalResponse::Refusal(refusal) => refusal.to_http2(is_grpc),
             LocalResponse::Empty(status) => {
                 let mut response = Response::new(());
                 *response.status_mut() = *status;

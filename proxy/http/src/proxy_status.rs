@@ -1,7 +1,11 @@
 //! Reads the `Proxy-Status` header of an error response that a Sealane proxy wrote.
 
 use crate::codec::head;
+use http::HeaderMap;
 use sealane_balance::outcome::Outcome;
+
+/// The last parameter of a refusal whose status an external authorizer chose.
+pub(crate) const AUTHORIZER_PARAMETER: &str = "; source=authorizer";
 
 /// The header's parameters.
 #[derive(Clone, Copy)]
@@ -13,13 +17,26 @@ impl<'a> ProxyStatus<'a> {
         value.trim_ascii().strip_prefix(b"sealane;").map(ProxyStatus)
     }
 
-    /// Finds the header in the head of an HTTP/1 error response.
+    /// Finds the header in the head of an HTTP/1 error or redirect.
     pub(crate) fn of_http1(status: u16, bytes: &'a [u8]) -> Option<Self> {
-        if status < 400 {
+        if status < 300 {
             return None;
         }
         let mut headers = head::lines(bytes).filter_map(head::split_header);
         Self::parse(headers.find(|(name, _)| name.eq_ignore_ascii_case(b"proxy-status"))?.1)
+    }
+
+    /// Finds the header in the head of an HTTP/2 error or redirect.
+    pub(crate) fn of_http2(headers: &'a HeaderMap, status: u16, grpc_status: Option<u8>) -> Option<Self> {
+        if status < 300 && matches!(grpc_status, None | Some(0)) {
+            return None;
+        }
+        Self::parse(headers.get("proxy-status")?.as_bytes())
+    }
+
+    /// Whether an external authorizer has refused the request. Another pod would get the same answer.
+    pub(crate) fn is_authorizer_refusal(self) -> bool {
+        self.0.ends_with(AUTHORIZER_PARAMETER.as_bytes())
     }
 
     pub(crate) fn details(self) -> Option<String> {
@@ -29,7 +46,8 @@ impl<'a> ProxyStatus<'a> {
     /// The meaning of a called sidecar's error. `None` for an error that only calling proxies write: the application has
     /// passed it on from a call of its own.
     pub(crate) fn outcome(self, status: u16, grpc_status: Option<u8>) -> Option<Outcome> {
-        let is_rate_limit = Outcome::of_response(status, grpc_status) == Outcome::Overload;
+        let is_rate_limit =
+            Outcome::of_response(status, grpc_status) == Outcome::Overload && !self.is_authorizer_refusal();
         match self.0.split(|byte| *byte == b';').next()?.trim_ascii().strip_prefix(b"error=")? {
             b"http_request_denied" if is_rate_limit => Some(Outcome::Overload),
             b"http_request_denied"

@@ -9,13 +9,13 @@
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::RequestEvent;
-use crate::filter::{FilterAction, FilterContext, RequestFilter};
+use crate::filter::{FilterAction, FilterContext, RequestFields, RequestFilter};
 use crate::plan::{LazyPlan, LocalResponse};
 use crate::pool::ConnectionPool;
+use crate::proxy_status::ProxyStatus;
 use crate::selector::EndpointSelector;
 use sealane_balance::outcome::Outcome;
 use sealane_balance::retry::{RetryAction, RetryLimits, RetryTrigger};
-use sealane_route::matches::RouteRequest;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -40,14 +40,16 @@ impl FilterRun {
     pub(crate) fn poll<D: Dispatch>(
         &mut self,
         filters: &mut impl RequestFilter<D>,
-        request: &impl RouteRequest,
+        request: &impl RequestFields,
         plan: &mut LazyPlan,
         dispatch: &mut D,
         cx: &mut Context<'_>,
     ) -> Poll<Result<FilterAction, ProxyError>> {
         let response = match self.response.take() {
             Some(response) => response,
-            None => match filters.poll_request(&mut FilterContext { request, plan, dispatch }, cx) {
+            None => match filters
+                .poll_request(&mut FilterContext { request, head: request, plan, dispatch }, cx)
+            {
                 Poll::Ready(FilterAction::Continue) => return Poll::Ready(Ok(FilterAction::Continue)),
                 Poll::Ready(FilterAction::Respond(response)) => response,
                 Poll::Pending => return self.poll_timeout(cx).map(Err),
@@ -120,6 +122,22 @@ pub(crate) fn retries(dispatch: &mut impl Dispatch, action: RetryAction, limits:
         }
         RetryAction::AskPolicy(_) | RetryAction::Finish => false,
     }
+}
+
+/// Reports a response that the called sidecar wrote. Returns whether it is an authorizer's refusal, which is never retried.
+pub(crate) fn report_sidecar_error(
+    dispatch: &mut impl Dispatch,
+    error: ProxyStatus<'_>,
+    status: u16,
+    grpc_status: Option<u8>,
+) -> bool {
+    if let Some(outcome) = error.outcome(status, grpc_status) {
+        report(dispatch, RequestEvent::SidecarError(outcome));
+    }
+    if error.is_authorizer_refusal() {
+        report(dispatch, RequestEvent::RefusedByAuthorizer);
+    }
+    error.is_authorizer_refusal()
 }
 
 /// Passes an event to the endpoint selector, and then to the recorder.

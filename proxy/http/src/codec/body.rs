@@ -75,6 +75,20 @@ impl BodyScanner {
         self.scan_until(bytes, |_| false)
     }
 
+    /// Scans a buffered body, and returns it without the chunked framing.
+    pub(crate) fn decode(&mut self, mut bytes: &[u8]) -> Result<Vec<u8>, ParseError> {
+        let mut payload = Vec::new();
+        while !bytes.is_empty() && !self.is_done() {
+            let is_payload = self.is_at_payload();
+            let (scanned, rest) = bytes.split_at(self.scan_until(bytes, |_| true)?);
+            if is_payload {
+                payload.extend_from_slice(scanned);
+            }
+            bytes = rest;
+        }
+        Ok(payload)
+    }
+
     /// Like [`Self::scan`], but stops where the next line of the trailers begins.
     pub(super) fn scan_to_next_trailer(&mut self, bytes: &[u8]) -> Result<usize, ParseError> {
         self.scan_until(bytes, Self::is_at_trailer_start)
@@ -121,7 +135,6 @@ impl BodyScanner {
     }
 
     /// Whether the next byte is payload, not chunked framing.
-    #[cfg(any(test, fuzzing))]
     pub(super) fn is_at_payload(&self) -> bool {
         matches!(self.state, State::Length(_) | State::UntilClose | State::ChunkData(_))
     }

@@ -7,7 +7,7 @@ use super::{BodyScanner, ParseError, RequestHead};
 use http::{HeaderName, HeaderValue};
 
 /// Whether some server reads both names as one. CGI servers and PHP ignore case, and read punctuation as `_`.
-pub(crate) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+pub fn is_same_name(one: &[u8], other: &[u8]) -> bool {
     let fold = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'_' };
     one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
 }
@@ -20,7 +20,7 @@ pub(crate) fn replace_header(
     name: &HeaderName,
     value: Option<&HeaderValue>,
 ) {
-    remove_headers(buffer, request, Some(name.as_ref()));
+    remove_headers(buffer, request, std::slice::from_ref(name));
     let line_ending: &[u8] = if buffer[..request.len].ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
     if let Some(value) = value {
         let before = buffer.len();
@@ -36,14 +36,15 @@ pub(crate) fn replace_header(
 /// Removes offers of upgrades that carry requests from the head at the start of `buffer`, and updates the head's length.
 pub(crate) fn remove_http_upgrades(buffer: &mut Vec<u8>, request: &mut RequestHead) {
     if request.offers_upgrade {
-        remove_headers(buffer, request, None);
+        remove_headers(buffer, request, &[]);
     }
 }
 
-fn remove_headers(buffer: &mut Vec<u8>, request: &mut RequestHead, name: Option<&[u8]>) {
+/// Like [`replace_header`] without a value, for several names.
+pub(crate) fn remove_headers(buffer: &mut Vec<u8>, request: &mut RequestHead, names: &[HeaderName]) {
     let bytes = &buffer[..request.len];
     let (request_line, headers) = head::split_start_line(bytes);
-    let removal = Removal::new(bytes, name, request.offers_upgrade);
+    let removal = Removal::new(bytes, names, request.offers_upgrade);
     if head::lines(headers).any(|line| removal.rewrite(line).is_some()) {
         let mut kept = Vec::with_capacity(headers.len());
         for line in head::lines(headers) {
@@ -57,23 +58,23 @@ fn remove_headers(buffer: &mut Vec<u8>, request: &mut RequestHead, name: Option<
 
 /// What is removed from one head.
 struct Removal<'a> {
-    name: Option<&'a [u8]>,
+    names: &'a [HeaderName],
     removes_some_upgrade: bool,
     removes_all_upgrades: bool,
 }
 
 impl<'a> Removal<'a> {
-    fn new(bytes: &[u8], name: Option<&'a [u8]>, offers_upgrade: bool) -> Self {
+    fn new(bytes: &[u8], names: &'a [HeaderName], offers_upgrade: bool) -> Self {
         let removes_some_upgrade = offers_upgrade && protocols(bytes).any(carries_requests);
         Removal {
-            name,
+            names,
             removes_some_upgrade,
             removes_all_upgrades: removes_some_upgrade && protocols(bytes).all(carries_requests),
         }
     }
 
     fn removes_header(&self, name: &[u8]) -> bool {
-        self.name.is_some_and(|owned| is_same_name(name, owned))
+        self.names.iter().any(|owned| is_same_name(name, owned.as_ref()))
             || self.removes_some_upgrade && name.eq_ignore_ascii_case(HTTP2_SETTINGS)
             || self.removes_all_upgrades && name.eq_ignore_ascii_case(b"upgrade")
     }
@@ -103,16 +104,16 @@ fn without_elements(name: &[u8], value: &[u8], is_removed: impl Fn(&[u8]) -> boo
     })
 }
 
-/// Removes the trailers with one name from a chunked body.
+/// Removes the trailers with some names from a chunked body.
 pub(crate) struct TrailerFilter {
-    name: HeaderName,
+    names: Vec<HeaderName>,
     /// Whether the scanner is inside a line that is removed.
     is_removing: bool,
 }
 
 impl TrailerFilter {
-    pub(crate) fn new(name: HeaderName) -> Self {
-        TrailerFilter { name, is_removing: false }
+    pub(crate) fn new(names: Vec<HeaderName>) -> Self {
+        TrailerFilter { names, is_removing: false }
     }
 
     /// Scans `buffer` from `from` on, and removes the trailers there. Returns where the bytes that may be forwarded end. The
@@ -123,19 +124,18 @@ impl TrailerFilter {
         buffer: &mut Vec<u8>,
         from: usize,
     ) -> Result<usize, ParseError> {
-        let name: &[u8] = self.name.as_ref();
+        let longest = self.names.iter().map(|name| name.as_str().len()).max().unwrap_or(0);
         let (mut read, mut kept) = (from, from);
         while read < buffer.len() && !body.is_done() {
             let rest = &buffer[read..];
             if body.is_at_trailer_start() {
-                self.is_removing = match rest.get(name.len()) {
-                    Some(next) => {
-                        let start = &rest[..name.len()];
-                        *next == b':' && !start.contains(&b':') && is_same_name(start, name)
-                    }
-                    None if rest.contains(&b'\n') => false,
-                    None => break,
-                };
+                let is_owned = |name| self.names.iter().any(|owned| is_same_name(name, owned.as_ref()));
+                self.is_removing =
+                    match rest.iter().take(longest + 1).position(|byte| matches!(byte, b':' | b'\n')) {
+                        Some(end) => rest[end] == b':' && is_owned(&rest[..end]),
+                        None if rest.len() > longest => false,
+                        None => break,
+                    };
             }
             let length = body.scan_to_next_trailer(rest)?;
             if !self.is_removing {

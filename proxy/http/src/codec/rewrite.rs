@@ -114,7 +114,7 @@ pub(crate) struct RawHeader<'a> {
     /// All bytes, with the line ending.
     pub(crate) bytes: &'a [u8],
     pub(crate) name: &'a [u8],
-    pub(super) value: &'a [u8],
+    pub(crate) value: &'a [u8],
     known: Option<KnownHeader>,
 }
 

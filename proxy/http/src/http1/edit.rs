@@ -1,7 +1,9 @@
 //! Reads and edits a parsed HTTP/1 head for routes. Lines that no edit names keep their bytes.
 
 use crate::codec::{head, raw_headers};
+use crate::filter::RequestFields;
 use crate::plan::{HeaderEdit, RequestPlan, header_names_edit};
+use bytes::Bytes;
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -98,12 +100,23 @@ impl RouteRequest for RequestView<'_> {
     }
 }
 
+impl RequestFields for RequestView<'_> {
+    fn protocol(&self) -> &[u8] {
+        self.parts().version.trim_ascii()
+    }
+
+    fn fields(&self) -> Vec<(&[u8], &[u8])> {
+        let lines = head::lines(self.parts().headers).filter_map(head::split_header);
+        lines.map(|(name, value)| (name, value.trim_ascii())).collect()
+    }
+}
+
 /// The bytes of a response of the proxy itself, from its head and body. A response to HEAD has no body.
-pub(super) fn encode_local_response(parts: (String, String), edits: &[HeaderEdit], is_head: bool) -> Vec<u8> {
+pub(super) fn encode_local_response(parts: (Vec<u8>, Bytes), edits: &[HeaderEdit], is_head: bool) -> Vec<u8> {
     let ((head, body), mut bytes) = (parts, Vec::new());
-    edit_response(head.as_bytes(), edits, &mut bytes);
+    edit_response(&head, edits, &mut bytes);
     if !is_head {
-        bytes.extend_from_slice(body.as_bytes());
+        bytes.extend_from_slice(&body);
     }
     bytes
 }

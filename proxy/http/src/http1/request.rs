@@ -7,11 +7,11 @@ use super::edit::RequestView;
 use crate::budget::Purpose;
 use crate::codec::upgrade::UpgradeOffer;
 use crate::codec::{
-    BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, parse_request, remove_http_upgrades,
-    replace_header,
+    BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, parse_request, remove_headers,
+    remove_http_upgrades, replace_header,
 };
+use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
-use crate::identity_header::IdentityHeader;
 use crate::limits::Limits;
 use crate::plan::{HeaderEdit, RequestPlan};
 use crate::stream::UpstreamStream;
@@ -69,14 +69,22 @@ impl<'a> RequestForwarder<'a> {
         mut head: RequestHead,
         buffer: &'a mut RequestBuffer,
         limits: &'a Limits,
-        identity: Option<&IdentityHeader>,
+        dispatch: &impl Dispatch,
         plan: Option<&'a RequestPlan>,
     ) -> Result<Self, ProxyError> {
-        if let Some(plan) = plan.filter(|plan| plan.edits_request()) {
+        let (identity, protected) = (dispatch.identity_header(), dispatch.protected_headers());
+        if !protected.is_empty() {
+            remove_headers(&mut buffer.bytes, &mut head, protected);
+        }
+        let editing = plan.filter(|plan| plan.edits_request());
+        if let Some(plan) = editing {
             let edited = RequestView::new(&buffer.bytes[..head.len]).edit(plan);
-            let parsed = parse_request(&edited, limits).transpose();
+            let replaced = std::mem::replace(&mut head.len, edited.len());
+            buffer.bytes.splice(..replaced, edited);
+        }
+        if editing.is_some() || !protected.is_empty() {
+            let parsed = parse_request(&buffer.bytes[..head.len], limits).transpose();
             let parsed = parsed.unwrap_or(Err(ParseError::Invalid("the edited head is incomplete")));
-            buffer.bytes.splice(..head.len, edited);
             head = parsed.map_err(ProxyError::invalid_request)?;
         }
         // `Connection: close` is removed only if the next such request could reuse the connection, which a POST cannot.
@@ -97,12 +105,12 @@ impl<'a> RequestForwarder<'a> {
         if upgrade != UpgradeOffer::DockerSession {
             remove_http_upgrades(&mut buffer.bytes, &mut head);
         }
+        let owned = || protected.iter().chain(identity.map(|identity| &identity.name));
         let mut request = RequestForwarder {
             upgrade,
             body: BodyScanner::request(head.body, limits),
-            trailer_filter: identity
-                .filter(|_| head.body == BodyFraming::Chunked)
-                .map(|identity| TrailerFilter::new(identity.name.clone())),
+            trailer_filter: (head.body == BodyFraming::Chunked && owned().next().is_some())
+                .then(|| TrailerFilter::new(owned().cloned().collect())),
             scanned: head.len,
             head,
             limits,

@@ -53,6 +53,7 @@ pub(super) struct ResponseForwarder {
     is_early: bool,
     needs_half_close: bool,
     is_upgrade: bool,
+    is_authorizer_refusal: bool,
     has_received_bytes: bool,
     has_upstream_closed: bool,
 }
@@ -103,7 +104,12 @@ impl ResponseForwarder {
                     let Some((ResponseHead { status, .. }, _)) = self.head else { continue };
                     let trigger = RetryTrigger::Response { status, grpc_status: None };
                     let state = RetryState { is_pinned: self.is_pinned, ..request.retry_state() };
-                    if steps::retries(dispatch, decide_request_retry(trigger, state), RetryLimits::default())
+                    if !self.is_authorizer_refusal
+                        && steps::retries(
+                            dispatch,
+                            decide_request_retry(trigger, state),
+                            RetryLimits::default(),
+                        )
                     {
                         Pin::new(upstream).consume(self.scanned);
                         return Poll::Ready(Err(ResponseError::Retried));
@@ -178,10 +184,8 @@ impl ResponseForwarder {
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body, request.limits);
-        let proxy_status = ProxyStatus::of_http1(head.status, &received[..head.len]);
-        if let Some(outcome) = proxy_status.and_then(|error| error.outcome(head.status, None)) {
-            report(dispatch, RequestEvent::SidecarError(outcome));
-        }
+        self.is_authorizer_refusal = ProxyStatus::of_http1(head.status, &received[..head.len])
+            .is_some_and(|error| steps::report_sidecar_error(dispatch, error, head.status, None));
         let mut edits = Cow::Borrowed(request.response_edits());
         if let Some(edit) = dispatch.selector().response_edit(head.status) {
             edits.to_mut().push(edit);

@@ -7,6 +7,7 @@ use super::frame_size::FrameSizer;
 use super::grpc_message::MessageTracker;
 use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
+use crate::identity_header::remove_forged;
 use crate::limits::PeerBucket;
 use crate::mirror::MirrorSender;
 use crate::proxy_status::ProxyStatus;
@@ -30,10 +31,7 @@ pub(super) fn grpc_status(headers: &HeaderMap) -> Option<u8> {
 
 /// The meaning of a response head, if it is an error of the called sidecar.
 pub(super) fn sidecar_error(headers: &HeaderMap, status: u16, grpc_status: Option<u8>) -> Option<Outcome> {
-    if status < 400 && matches!(grpc_status, None | Some(0)) {
-        return None;
-    }
-    ProxyStatus::parse(headers.get("proxy-status")?.as_bytes())?.outcome(status, grpc_status)
+    ProxyStatus::of_http2(headers, status, grpc_status)?.outcome(status, grpc_status)
 }
 
 /// Why a body cannot be forwarded.
@@ -79,7 +77,7 @@ pub(super) struct BodyForwarder {
 }
 
 impl BodyForwarder {
-    /// Keeps the sent data for a retry, and removes the identity header from the trailers.
+    /// Keeps the sent data for a retry, and removes the identity header and the protected headers from the trailers.
     pub(super) fn request(receive: RecvStream, peer: Option<PeerBucket>) -> Self {
         BodyForwarder { is_request: true, replay: Some(ReplayCopy::new(peer)), ..Self::response(receive) }
     }
@@ -235,10 +233,12 @@ impl BodyForwarder {
             let trailers = if self.replay.is_some() { self.trailers.clone() } else { self.trailers.take() };
             let ended = match trailers {
                 Some(mut trailers) => {
-                    if self.is_request
-                        && let Some(identity) = dispatch.identity_header()
-                    {
-                        identity.remove_from(&mut trailers);
+                    if self.is_request {
+                        dispatch
+                            .identity_header()
+                            .iter()
+                            .for_each(|identity| identity.remove_from(&mut trailers));
+                        remove_forged(&mut trailers, dispatch.protected_headers());
                     }
                     send.send_trailers(trailers)
                 }

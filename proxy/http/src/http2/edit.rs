@@ -4,6 +4,7 @@
 //! If a request has both `:authority` and `Host`, the authority is its host (RFC 9113, 8.3.1).
 
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::filter::RequestFields;
 use crate::plan::{RequestPlan, edit_header_map};
 use crate::repair::carrier::{self, Carrier, PLACEHOLDER_PATH};
 use crate::repair::request::can_carry_target;
@@ -43,6 +44,17 @@ impl RouteRequest for RequestView<'_> {
             }
         }
         join_header_lines(name, self.0.headers().get_all(name).iter().map(HeaderValue::as_bytes))
+    }
+}
+
+impl RequestFields for RequestView<'_> {
+    fn protocol(&self) -> &[u8] {
+        b"HTTP/2"
+    }
+
+    fn fields(&self) -> Vec<(&[u8], &[u8])> {
+        let sent = self.0.headers().iter().filter(|(name, _)| !carrier::is_request_carrier(name));
+        sent.map(|(name, value)| (name.as_ref(), value.as_bytes())).collect()
     }
 }
 

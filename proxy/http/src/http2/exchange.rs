@@ -1,9 +1,10 @@
 //! Forwards one HTTP/2 request and its response. A reset is passed on with its error code.
 
+mod local_response;
 mod response;
 
 use super::ClientConnection;
-use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
+use super::body::{BodyError, BodyForwarder, grpc_status};
 use super::client_pools::PendingCheckout;
 use super::edit::{RequestView, check_host, edit_request};
 use super::go_away::GoAwayReason;
@@ -15,8 +16,10 @@ use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
-use crate::plan::{LazyPlan, LocalResponse, edit_response_header_map};
+use crate::identity_header::remove_forged;
+use crate::plan::{LazyPlan, LocalResponse};
 use crate::pool::http2::{CheckoutError, StreamPermit};
+use crate::proxy_status::ProxyStatus;
 use crate::repair::carrier;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
@@ -117,7 +120,9 @@ pub(super) fn forward<'a, D: Dispatch>(
     async move {
         match exchange.run_filters().await {
             Ok(FilterAction::Continue) => {}
-            Ok(FilterAction::Respond(response)) => return exchange.send_local_response(&response),
+            Ok(FilterAction::Respond(response)) => {
+                return Box::pin(exchange.send_local_response(response)).await;
+            }
             Err(error) => return exchange.fail(error),
         }
         if let Err(error) = exchange.apply_plan() {
@@ -167,7 +172,7 @@ fn cancelled(reset: Result<Reason, h2::Error>) -> ExchangeError {
 }
 
 /// The code with which the peer reset the stream, if it did.
-fn reset_reason(error: &h2::Error) -> Option<Reason> {
+pub(super) fn reset_reason(error: &h2::Error) -> Option<Reason> {
     error.reason().filter(|_| error.is_reset() && error.is_remote())
 }
 
@@ -189,7 +194,7 @@ pub(super) fn report_broken(dispatch: &mut impl Dispatch, error: &h2::Error) {
 }
 
 /// The proxy's error for an upstream stream that ended without a reset by the application.
-fn upstream_error(error: &h2::Error) -> ProxyError {
+pub(super) fn upstream_error(error: &h2::Error) -> ProxyError {
     let kind =
         if error.is_library() { ProxyErrorKind::BadResponse } else { ProxyErrorKind::ConnectionTerminated };
     ProxyError::new(kind, &format!("the stream to the application failed: {error}"))
@@ -212,6 +217,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Edits the head as the filters have planned, sets the identity header, and starts the mirrors' copies.
     fn apply_plan(&mut self) -> Result<(), ProxyError> {
         check_host(&self.head)?;
+        remove_forged(self.head.headers_mut(), self.dispatch.protected_headers());
         if let Some(plan) = &self.plan.0 {
             edit_request(&mut self.head, plan)?;
             self.is_grpc = is_grpc(self.head.headers());
@@ -384,8 +390,10 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     fn retries_response(&mut self, response: &Response<RecvStream>) -> bool {
         let (status, headers) = (response.status().as_u16(), response.headers());
         let grpc_status = if self.is_grpc { grpc_status(headers) } else { None };
-        if let Some(outcome) = sidecar_error(headers, status, grpc_status) {
-            report(&mut self.dispatch, RequestEvent::SidecarError(outcome));
+        if let Some(error) = ProxyStatus::of_http2(headers, status, grpc_status)
+            && steps::report_sidecar_error(&mut self.dispatch, error, status, grpc_status)
+        {
+            return false;
         }
         let pushback = grpc_status.and_then(|_| grpc_retry::pushback(headers));
         self.retries(self.decide_retry(RetryTrigger::Response { status, grpc_status }), pushback)
@@ -559,19 +567,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 None => upstream_error(&error),
             },
         };
-        self.send_local_response(&LocalResponse::Error(error));
-    }
-
-    fn send_local_response(&mut self, response: &LocalResponse) {
-        let error = response.error();
-        let (mut response, grpc_status) = response.to_http2(self.is_grpc);
-        edit_response_header_map(response.status(), response.headers_mut(), self.plan.response_edits());
-        report(
-            &mut self.dispatch,
-            RequestEvent::LocalResponse { status: response.status().as_u16(), grpc_status, error },
-        );
-        // This fails only if the client is gone.
-        let _ = self.respond.send_response(response, true);
+        self.send_local_head(&LocalResponse::Error(error), true);
     }
 
     /// Passes a client's reset on with its code. In all other cases, dropping the stream cancels it.

@@ -30,8 +30,8 @@ impl ClientId {
     }
 }
 
-/// All mirrors count as one client that never leaves. Otherwise each copy of a POST would need a new connection.
-static MIRROR_CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::next);
+/// All mirrors and subrequests count as one client that never leaves. Otherwise each copy of a POST would need a new connection.
+static PROXY_CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::next);
 
 #[derive(Default)]
 pub(super) struct Http1Pool {
@@ -104,9 +104,9 @@ impl PoolClient {
         PoolClient { profile, pools: Vec::new() }
     }
 
-    pub(crate) fn for_mirror() -> Self {
+    pub(crate) fn for_proxy() -> Self {
         let profile = ClientProfile {
-            id: *MIRROR_CLIENT,
+            id: *PROXY_CLIENT,
             is_new: false,
             is_balanced: true,
             needs_own_connection: false,
@@ -158,7 +158,7 @@ impl PoolClient {
 impl Drop for PoolClient {
     fn drop(&mut self) {
         // Closing a connection spawns a task, which panics outside a runtime.
-        if self.profile.id == *MIRROR_CLIENT || tokio::runtime::Handle::try_current().is_err() {
+        if self.profile.id == *PROXY_CLIENT || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
         for pool in self.pools.iter().filter_map(Weak::upgrade) {

@@ -38,6 +38,10 @@ impl Carrier {
     }
 }
 
+pub(crate) fn is_request_carrier(name: &HeaderName) -> bool {
+    REQUEST_CARRIERS.iter().any(|carrier| carrier.name() == name)
+}
+
 /// Makes the library encode a received request so that [`restore_request`] finds its carriers.
 pub(crate) fn prepare_request(head: &mut Request<()>) {
     let Some(target) = head.uri().path_and_query() else { return };

@@ -41,10 +41,10 @@ pub(super) enum Abort {
     Reset(Reason),
 }
 
-/// The last data before a reset. The HTTP/2 library drops it when it has written it, and so all that the stream sent before.
-struct LastData {
-    data: Bytes,
-    _on_drop: oneshot::Sender<()>,
+/// The last data of a stream. The HTTP/2 library drops it when it has written it, and so all that the stream sent before.
+pub(super) struct LastData {
+    pub(super) data: Bytes,
+    pub(super) _on_drop: oneshot::Sender<()>,
 }
 
 impl AsRef<[u8]> for LastData {
