@@ -341,6 +341,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let context = Arc::new(ProxyContext {
         current: SharedConfig::new(),
         identity: identity_manager.identity.clone(),
+        delegated_certs: (args.role == Role::Gateway).then(|| identity_manager.delegated_certs()),
         connections: ConnectionLog::new(Arc::clone(&metrics)),
         metrics: Arc::clone(&metrics),
         drain,
@@ -356,10 +357,8 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         identity_header_ports: args.identity_header_ports.clone(),
         supervisor,
     });
-    let delegated_certs = (args.role == Role::Gateway).then(|| identity_manager.delegated_certs());
     let inbound_address = listeners.traffic.inbound.local_addr()?;
-    let discovery =
-        discovery_client(&args, &context, (&identity_manager, delegated_certs.clone()), inbound_address);
+    let discovery = discovery_client(&args, &context, &identity_manager, inbound_address);
     let (results, probed) = mpsc::channel(PROBE_RESULT_QUEUE_LEN);
     background.spawn(identity_manager.run_renewal(metrics, discovery.welcomed()));
     let sync_state = discovery.initial_sync();
@@ -372,7 +371,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }
     wait_configured(&context.current, args.mesh, &admin_state).await;
-    listeners.traffic.open(&mut background, &context, &args, delegated_certs, sync_state);
+    listeners.traffic.open(&mut background, &context, &args, context.delegated_certs.clone(), sync_state);
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
     // Setting the admin listener's proxy context cannot fail, because it is set only here.
@@ -388,7 +387,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
 fn discovery_client(
     args: &Args,
     context: &Arc<ProxyContext>,
-    (identity_manager, delegated_certs): (&IdentityManager, Option<Arc<DelegatedCertCache>>),
+    identity_manager: &IdentityManager,
     inbound_address: SocketAddr,
 ) -> DiscoveryClient {
     let mut discovery = DiscoveryClient::new(
@@ -400,7 +399,7 @@ fn discovery_client(
         args.dir.as_deref().map(ConfigStore::new),
     );
     discovery.set_app_ports(InboundCapture::from_listener(args.capture_inbound));
-    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context), delegated_certs));
+    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context), context.delegated_certs.clone()));
     discovery.report_drain(context.drain.clone());
     discovery.set_requires_mesh(args.mesh);
     discovery.restore();

@@ -4,6 +4,7 @@
 //! counted for the agent. `http` rules and rate limits apply to each request.
 
 pub(crate) mod audit;
+pub(crate) mod ext_authz;
 pub(crate) mod mtls;
 pub(crate) mod peer;
 pub(crate) mod pod_access;

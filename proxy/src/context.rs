@@ -3,6 +3,7 @@
 use crate::authz::rate_limit::RateLimiterRegistry;
 use crate::authz::token::TokenVerifier;
 use crate::config::snapshot::SharedConfig;
+use crate::identity::DelegatedCertCache;
 use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
 use crate::session::memory_budget::MemoryBudget;
@@ -21,6 +22,8 @@ pub(crate) struct ProxyContext {
     pub(crate) current: Arc<SharedConfig>,
     /// The proxy's own identity.
     pub(crate) identity: TlsIdentity,
+    /// In a gateway: the certificates with which it calls for pods without a proxy.
+    pub(crate) delegated_certs: Option<Arc<DelegatedCertCache>>,
     /// The connection log.
     pub(crate) connections: Arc<ConnectionLog>,
     /// The metrics.

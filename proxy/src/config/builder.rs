@@ -8,7 +8,7 @@ mod outbound;
 mod remote_endpoints;
 mod routing;
 
-use super::items::local::{LocalItem, MeshItem};
+use super::items::local::{LocalItem, LocalServiceItem, MeshItem};
 use super::items::{ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem};
 use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
@@ -18,7 +18,7 @@ use crate::balance::address_health::AddressHealth;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::remote_endpoints::DiscoveredEndpoints;
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::local::{LocalDestination, MeshConfig};
+use crate::config::snapshot::local::{AuthorizerService, LocalDestination, MeshConfig};
 use crate::config::snapshot::{
     Backend, ConfigSnapshot, DialConfig, ForeignInbound, InboundConfig, MtlsDial, OutboundConfig,
     UndialableReason, UpstreamRoute, gateway_identity, tls_name,
@@ -85,6 +85,8 @@ pub(crate) struct SnapshotBuilder {
     mesh: Option<Arc<MeshConfig>>,
     local_items: BTreeMap<IpAddr, LocalItem>,
     local: OrdMap<IpAddr, Arc<LocalDestination>>,
+    authorizer_items: Vec<LocalServiceItem>,
+    authorizers: OrdMap<ServiceKey, Arc<AuthorizerService>>,
     can_look_up: bool,
     keeps_last_mesh: bool,
     reconnect_deadline: Instant,
@@ -133,6 +135,8 @@ impl SnapshotBuilder {
             mesh: None,
             local_items: BTreeMap::new(),
             local: OrdMap::new(),
+            authorizer_items: Vec::new(),
+            authorizers: OrdMap::new(),
             can_look_up: false,
             keeps_last_mesh: false,
             reconnect_deadline: Instant::now() + RECONNECT_GRACE_PERIOD,
@@ -189,6 +193,9 @@ impl SnapshotBuilder {
         dirty.mesh = self.mesh_item != change.mesh;
         dirty.all_outbound = self.mesh_item.is_some() != change.mesh.is_some();
         self.mesh_item = change.mesh;
+        if let Some(items) = change.authorizers {
+            (self.authorizer_items, dirty.authorizers) = (items, true);
+        }
         for key in change.deletes {
             self.delete(&key, &mut dirty);
         }
@@ -366,6 +373,9 @@ impl SnapshotBuilder {
             let built = Arc::new(self.local_destination(address, &item));
             self.local.insert(address, built);
         }
+        if dirty.peers || dirty.authorizers {
+            self.authorizers = self.authorizer_services();
+        }
         if dirty.peers || self.probe_tls.is_none() {
             let admits = CallerFilter::AnyPeer;
             self.probe_tls = Some(tls::server::config(&self.identity, Arc::clone(&self.domains), admits));
@@ -440,6 +450,7 @@ impl SnapshotBuilder {
             gateway_drain: self.gateway_drain,
             mesh: self.mesh.clone(),
             local: self.local.clone(),
+            authorizers: self.authorizers.clone(),
             by_endpoint_address: self.by_endpoint_address.clone(),
             can_look_up: self.can_look_up && !self.keeps_last_mesh,
             reconnect_deadline: Some(self.reconnect_deadline),
@@ -617,6 +628,7 @@ struct DirtySet {
     inbound: BTreeSet<ServiceKey>,
     local: BTreeSet<IpAddr>,
     all_outbound: bool,
+    authorizers: bool,
     mesh: bool,
     peers: bool,
 }

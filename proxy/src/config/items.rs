@@ -149,6 +149,8 @@ pub(crate) struct ConfigDelta {
     pub(crate) mesh: Option<MeshItem>,
     /// Whether `mesh` is the last known configuration, because the agent sent none. Cached local destinations then stay.
     pub(crate) keeps_last_mesh: bool,
+    /// All local Services that policies name as authorizers; `None` if they are unchanged.
+    pub(crate) authorizers: Option<Vec<local::LocalServiceItem>>,
     /// New and changed items, with their original messages.
     pub(crate) upserts: Vec<(ConfigKey, ConfigItem, wire::ProxyItem)>,
     /// The keys of the config items that this delta deletes.
@@ -182,6 +184,13 @@ impl ConfigDelta {
             mesh: delta.mesh.map(local::mesh),
             ..ConfigDelta::default()
         };
+        change.authorizers = (delta.full || delta.authorizers.is_some()).then(Vec::new);
+        for message in delta.authorizers.into_iter().flat_map(|all| all.services) {
+            match local::service(message) {
+                Ok(service) => change.authorizers.get_or_insert_default().push(service),
+                Err(e) => change.rejected.push((None, e.within("authorizers"))),
+            }
+        }
         for (at, message) in delta.upserts.into_iter().enumerate() {
             let key = item_key(&message);
             match item(message.clone()) {

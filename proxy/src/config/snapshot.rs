@@ -78,6 +78,8 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) mesh: Option<Arc<MeshConfig>>,
     /// The agent's answers for the subscribed addresses of the proxy's own cluster.
     pub(crate) local: OrdMap<IpAddr, Arc<LocalDestination>>,
+    /// The local Services that policies name as authorizers.
+    pub(crate) authorizers: OrdMap<ServiceKey, Arc<local::AuthorizerService>>,
     /// The imports that have an endpoint at each application address. Empty unless the pod is meshed.
     pub(crate) by_endpoint_address: OrdMap<SocketAddr, BTreeSet<ServiceKey>>,
     /// Whether the proxy is connected to an agent that answers lookups.

@@ -103,6 +103,7 @@ struct CheckedDelta {
     unlisted_access: Option<wire::UnlistedAccess>,
     /// All key sets, if the delta may change them.
     key_sets: Option<wire::KeySets>,
+    authorizers: Option<wire::AuthorizerServices>,
 }
 
 /// Receives the configuration from the agent, applies it and saves it.
@@ -123,6 +124,8 @@ pub(crate) struct DiscoveryClient {
     /// The policies of pods in the last delta.
     own_access: Option<wire::OwnAccess>,
     unlisted_access: Option<wire::UnlistedAccess>,
+    /// The authorizers' Services, as they are saved.
+    authorizers: Option<wire::AuthorizerServices>,
     /// Why `mesh` is invalid; empty if it is valid.
     mesh_error: String,
     /// Whether the proxy runs with `--mesh`.
@@ -166,6 +169,7 @@ impl DiscoveryClient {
             mesh: None,
             own_access: None,
             unlisted_access: None,
+            authorizers: None,
             mesh_error: String::new(),
             requires_mesh: false,
             keeps_last_mesh: false,
@@ -464,6 +468,8 @@ impl DiscoveryClient {
         if let Some(mut saved) = write_ahead {
             saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
             saved.key_sets = checked.key_sets.clone().or_else(|| self.current.key_sets.to_wire());
+            saved.authorizers =
+                saved.authorizers.or_else(|| self.authorizers.clone().filter(|_| !checked.change.full));
             self.write(saved, true).await;
         }
         self.commit(checked)
@@ -478,17 +484,22 @@ impl DiscoveryClient {
         let (mesh, own_access, unlisted_access) =
             (delta.mesh.clone(), delta.own_access.clone(), delta.unlisted_access.clone());
         let key_sets = self.current.key_sets.merged(&delta);
+        let authorizers = delta.authorizers.clone();
         let change = ConfigDelta::parse(delta)?;
         // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
         // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
-        Ok(CheckedDelta { change, mesh, own_access, unlisted_access, key_sets })
+        Ok(CheckedDelta { change, mesh, own_access, unlisted_access, key_sets, authorizers })
     }
 
     fn commit(&mut self, checked: CheckedDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let CheckedDelta { mut change, mesh, own_access, unlisted_access, key_sets } = checked;
+        let CheckedDelta { mut change, mesh, own_access, unlisted_access, key_sets, authorizers } = checked;
+        if change.authorizers.is_some() {
+            self.authorizers = authorizers;
+            self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
+        }
         if let Some(key_sets) = key_sets {
             self.current.key_sets.store(key_sets);
             self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
@@ -609,8 +620,12 @@ impl DiscoveryClient {
         // Clear the deadline even without a store, or it would wake the stream forever.
         if self.save_at.take().is_some() && self.store.is_some() {
             let upserts = self.items.values().cloned().collect();
-            let key_sets = self.current.key_sets.to_wire();
-            self.write(wire::ProxyDelta { full: true, upserts, key_sets, ..self.empty_delta() }, false).await;
+            let (key_sets, authorizers) = (self.current.key_sets.to_wire(), self.authorizers.clone());
+            self.write(
+                wire::ProxyDelta { full: true, upserts, key_sets, authorizers, ..self.empty_delta() },
+                false,
+            )
+            .await;
         }
     }
 
@@ -747,6 +762,35 @@ mod tests {
         discovery.receive(delta(7, true)).await.unwrap();
         discovery.save().await;
         assert_eq!(discovery.save_at, None);
+    }
+
+    #[tokio::test]
+    async fn authorizers_are_saved_until_a_full_delta_omits_them() {
+        let (directory, mut first) = (tempfile::tempdir().unwrap(), discovery(&SharedConfig::new()));
+        first.store = Some(ConfigStore::new(directory.path()));
+        let hello = Some(sealane_proto::hello::hello(None));
+        first
+            .welcome(wire::ProxyWelcome { hello, cluster: "east".to_owned(), ..Default::default() })
+            .unwrap();
+        let restored = || {
+            let mut second = discovery(&SharedConfig::new());
+            second.store = Some(ConfigStore::new(directory.path()));
+            second.restore();
+            second.current.load().authorizers.len()
+        };
+        let service = Some(crate::role::tests::service().to_wire());
+        let authorizers = Some(wire::AuthorizerServices {
+            services: vec![wire::LocalService { service, ..Default::default() }],
+        });
+        let strict = wire::ProxyDelta { mtls: wire::Mtls::Strict.into(), ..delta(2, false) };
+        for (delta, expected) in
+            [(wire::ProxyDelta { authorizers, ..delta(1, true) }, 1), (strict, 1), (delta(3, true), 0)]
+        {
+            first.receive(delta).await.unwrap();
+            assert_eq!((first.current.load().authorizers.len(), restored()), (expected, expected));
+            first.save().await;
+            assert_eq!(restored(), expected);
+        }
     }
 
     #[tokio::test]

@@ -74,6 +74,12 @@ pub(crate) struct DelegatedCertCache {
     entries: Mutex<BTreeMap<SourceWorkload, Arc<CertCacheEntry>>>,
 }
 
+impl std::fmt::Debug for DelegatedCertCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DelegatedCertCache").finish_non_exhaustive()
+    }
+}
+
 /// The cache entry of one workload.
 struct CertCacheEntry {
     /// Held while a request to the agent is in flight.

@@ -12,6 +12,7 @@ mod caller;
 mod dispatch;
 mod enforcer;
 mod filters;
+mod protected_headers;
 mod selector;
 mod upstream;
 

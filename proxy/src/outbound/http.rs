@@ -6,6 +6,7 @@
 
 mod affinity;
 mod attempt;
+pub(crate) mod authorizer;
 mod dispatch;
 mod failure_summary;
 mod filters;

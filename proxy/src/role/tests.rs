@@ -59,6 +59,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
     Arc::new(ProxyContext {
         current: SharedConfig::new(),
         identity,
+        delegated_certs: None,
         connections: ConnectionLog::new(Arc::clone(&metrics)),
         metrics,
         drain,

@@ -3,18 +3,21 @@
 use super::routing::RoutingBuilder;
 use super::{OutboundItem, SnapshotBuilder, TargetItem};
 use crate::authz::CallerFilter;
-use crate::config::app_protocol;
+use crate::config::app_protocol::{self, AppProtocol};
 use crate::config::items::local::{
-    LocalItem, LocalPodItem, LocalServiceItem, MeshItem, MeshedPeer, RoutingItem,
+    LocalEndpointItem, LocalItem, LocalPodItem, LocalServiceItem, MeshItem, MeshedPeer, RoutingItem,
 };
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::local::{LocalDestination, LocalPod, LocalService, MeshConfig, pod_endpoint_id};
+use crate::config::snapshot::local::{
+    AuthorizerService, LocalDestination, LocalPod, LocalService, MeshConfig, pod_endpoint_id,
+};
 use crate::config::snapshot::{
     DialConfig, ENDPOINT_SHARE, InboundConfig, OutboundConfig, OutboundPort, UndialableReason,
     UpstreamChoice, UpstreamRoute,
 };
 use crate::tls;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
+use imbl::OrdMap;
 use sealane_balance::hash::stable_hash;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::model::service::{FailoverPriority, Port, Tier};
@@ -141,19 +144,7 @@ impl SnapshotBuilder {
         let (mut ports, mut ports_without_agent) = (BTreeMap::new(), BTreeMap::new());
         for (port, endpoints) in &item.ports {
             let of = ServicePort { cluster, service: &item.service, port: port.port };
-            let mut choices = Vec::new();
-            for endpoint in endpoints {
-                let priority =
-                    if endpoint.fallback { FailoverPriority::Next } else { FailoverPriority::First };
-                choices.push(self.endpoint_choice(
-                    of,
-                    priority,
-                    endpoint.application,
-                    endpoint.meshed.as_ref(),
-                    endpoint.pod_hash,
-                ));
-            }
-            choices.sort_by_key(|choice| choice.priority);
+            let choices = self.endpoint_choices(of, endpoints);
             let health = self.port_health(OutboundDestination::Local(SocketAddr::new(address, port.port)));
             let outbound = |choices| {
                 let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
@@ -172,6 +163,45 @@ impl SnapshotBuilder {
         }
         let (service, affinity) = (item.service.clone(), item.affinity);
         LocalService { service, ports, ports_without_agent, affinity, is_meshed }
+    }
+
+    /// Builds the local Services that policies name as authorizers.
+    pub(super) fn authorizer_services(&mut self) -> OrdMap<ServiceKey, Arc<AuthorizerService>> {
+        let mut services = OrdMap::new();
+        let Some(cluster) = self.cluster.clone() else { return services };
+        for item in self.authorizer_items.clone() {
+            let mut ports = BTreeMap::new();
+            for (port, endpoints) in &item.ports {
+                let of = ServicePort { cluster: &cluster, service: &item.service, port: port.port };
+                let mut outbound = OutboundPort::new(AppProtocol::Http, self.endpoint_choices(of, endpoints));
+                outbound.health =
+                    self.port_health(OutboundDestination::Authorizer(item.service.clone(), port.port));
+                ports.insert(port.port, Arc::new(outbound));
+            }
+            services.insert(item.service, Arc::new(AuthorizerService { ports, affinity: item.affinity }));
+        }
+        services
+    }
+
+    /// Builds the choices for the endpoints of a Service port, ordered by priority.
+    fn endpoint_choices(
+        &mut self,
+        of: ServicePort<'_>,
+        endpoints: &[LocalEndpointItem],
+    ) -> Vec<Arc<UpstreamChoice>> {
+        let mut choices = Vec::new();
+        for endpoint in endpoints {
+            let priority = if endpoint.fallback { FailoverPriority::Next } else { FailoverPriority::First };
+            choices.push(self.endpoint_choice(
+                of,
+                priority,
+                endpoint.application,
+                endpoint.meshed.as_ref(),
+                endpoint.pod_hash,
+            ));
+        }
+        choices.sort_by_key(|choice| choice.priority);
+        choices
     }
 
     fn local_pod(&mut self, cluster: ClusterName, address: IpAddr, item: &LocalPodItem) -> LocalPod {

@@ -172,7 +172,7 @@ pub(super) fn destination(message: wire::LocalDestination) -> Result<(IpAddr, Lo
     Ok((address(&message.address, "address")?, item))
 }
 
-fn service(message: wire::LocalService) -> Result<LocalServiceItem, InvalidMessage> {
+pub(super) fn service(message: wire::LocalService) -> Result<LocalServiceItem, InvalidMessage> {
     let mut ports = Vec::new();
     for wire::LocalServicePort { port, name, app_protocol, endpoints } in message.ports {
         let endpoints = endpoints.into_iter().map(endpoint).collect::<Result<_, _>>();

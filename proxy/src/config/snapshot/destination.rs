@@ -20,6 +20,8 @@ pub(crate) enum OutboundDestination {
     ImportEndpoint(SocketAddr),
     /// A port of a cluster IP, or of a meshed pod, in the proxy's own cluster.
     Local(SocketAddr),
+    /// A port of a local Service that the proxy itself calls as an authorizer.
+    Authorizer(ServiceKey, u16),
 }
 
 /// The current configuration of an [`OutboundDestination`].
@@ -64,6 +66,10 @@ impl ConfigSnapshot {
             OutboundDestination::ImportEndpoint(address) => {
                 let import = self.outbound.get(self.by_endpoint_address.get(address)?.first()?)?;
                 (&import.service, import.by_endpoint_address.get(address)?, SessionAffinity::None)
+            }
+            OutboundDestination::Authorizer(service, port) => {
+                let (service, authorizer) = self.authorizers.get_key_value(service)?;
+                (service, authorizer.ports.get(port)?, authorizer.affinity)
             }
             OutboundDestination::Local(address) => return self.resolve_local(*address),
         };
@@ -132,6 +138,7 @@ impl ConfigSnapshot {
     pub(crate) fn service_port(&self, destination: &OutboundDestination) -> Option<u16> {
         match destination {
             OutboundDestination::Import(import) => Some(import.port),
+            OutboundDestination::Authorizer(_, port) => Some(*port),
             OutboundDestination::ImportEndpoint(_) => None,
             OutboundDestination::Local(address) => {
                 matches!(**self.local.get(&address.ip())?, LocalDestination::Service(_))
@@ -164,7 +171,8 @@ impl ConfigSnapshot {
 impl fmt::Display for OutboundDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OutboundDestination::Import(ImportPort { service, port }) => {
+            OutboundDestination::Import(ImportPort { service, port })
+            | OutboundDestination::Authorizer(service, port) => {
                 write!(f, "port {port} of {service}")
             }
             OutboundDestination::ImportEndpoint(address) | OutboundDestination::Local(address) => {

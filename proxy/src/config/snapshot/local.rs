@@ -108,6 +108,15 @@ pub(crate) struct LocalService {
     pub(crate) is_meshed: bool,
 }
 
+/// A Service that a policy names as its authorizer. It needs no cluster IP, and the proxy's pod need not be meshed.
+#[derive(Debug)]
+pub(crate) struct AuthorizerService {
+    /// The Service's TCP ports.
+    pub(crate) ports: BTreeMap<u16, Arc<OutboundPort>>,
+    /// The session affinity.
+    pub(crate) affinity: SessionAffinity,
+}
+
 /// A meshed pod.
 #[derive(Debug)]
 pub(crate) struct LocalPod {

@@ -104,6 +104,7 @@ pub(super) struct InboundDispatch<'a> {
     pub(super) owns_header: bool,
     /// The authorizer of the access rule that the request matched.
     pub(super) authorizer: Option<AuthorizerCall>,
+    pub(super) protected_headers: Option<Arc<[HeaderName]>>,
 }
 
 impl<'a> InboundDispatch<'a> {
@@ -115,6 +116,7 @@ impl<'a> InboundDispatch<'a> {
             selector: AppSelector::new(&client.connector, &client.pool),
             owns_header: true,
             authorizer: None,
+            protected_headers: None,
         }
     }
 }
@@ -149,6 +151,10 @@ impl<'a> Dispatch for InboundDispatch<'a> {
 
     fn identity_header(&self) -> Option<&IdentityHeader> {
         self.owns_header.then_some(&self.client.owned_header)
+    }
+
+    fn protected_headers(&self) -> &[HeaderName] {
+        self.protected_headers.as_deref().unwrap_or_default()
     }
 
     fn closes_connection(&self) -> bool {

@@ -3,6 +3,7 @@
 //! Invariant: each request is checked against the current policies of its pod. If the configuration no longer has the port, the
 //! last known rate limit stays.
 
+use super::protected_headers::ProtectedHeaders;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::mtls::MtlsMode;
 use crate::authz::pod_access::PodAccess;
@@ -24,7 +25,7 @@ use sealane_route::access::{
 };
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use tokio::time::Instant;
 
 /// The name under which all plaintext callers count in the budgets and the limits.
@@ -37,16 +38,17 @@ pub(super) struct PolicyEnforcer {
     pub(super) context: Arc<ProxyContext>,
     access: Arc<PodAccess>,
     scope: PolicyScope,
-    application: SocketAddr,
-    service: Option<ServiceKey>,
+    pub(super) application: SocketAddr,
+    pub(super) service: Option<ServiceKey>,
     cluster: Option<ClusterName>,
     /// `None` for a plaintext caller.
     caller: Option<CallerIdentity>,
-    from: IpAddr,
+    pub(super) from: IpAddr,
     /// The caller's name in the budgets and the limits.
     pub(super) peer: Arc<str>,
     /// Set if the caller counts as the kubelet, to which no policy applies.
     pub(super) probe: Option<ProbeProtocol>,
+    own_identity: OnceLock<String>,
     state: Mutex<EnforcerState>,
 }
 
@@ -66,6 +68,7 @@ pub(super) struct CallerPolicy {
     pub(super) connection_denials: Vec<Denial>,
     pub(super) rules: Option<RequestRules>,
     pub(super) limiter: Option<Arc<RateLimiter>>,
+    pub(super) protected_headers: Option<ProtectedHeaders>,
     /// Whether the proxy must see every request on this connection.
     pub(super) accepts_only_http: bool,
 }
@@ -133,6 +136,7 @@ impl PolicyEnforcer {
             caller,
             from,
             probe: None,
+            own_identity: OnceLock::new(),
             state: Mutex::default(),
         };
         enforcer.set_policy(&mut enforcer.lock(), policy);
@@ -186,12 +190,24 @@ impl PolicyEnforcer {
             let key = if is_sidecar { (Ipv4Addr::UNSPECIFIED, port).into() } else { self.application };
             self.context.rate_limiters.get(key, limit, Instant::now().into_std())
         });
-        state.policy = Arc::new(CallerPolicy { connection_denials, rules, limiter, accepts_only_http });
+        let protected_headers = ProtectedHeaders::of(&policy.access, port);
+        state.policy = Arc::new(CallerPolicy {
+            connection_denials,
+            rules,
+            limiter,
+            protected_headers,
+            accepts_only_http,
+        });
     }
 
     /// The caller's SPIFFE ID; `None` for a plaintext caller.
     pub(super) fn identity(&self) -> Option<&str> {
         self.caller.as_ref().map(CallerIdentity::identity)
+    }
+
+    /// This proxy's SPIFFE ID.
+    pub(super) fn own_identity(&self) -> &str {
+        self.own_identity.get_or_init(|| self.context.identity.current().spiffe_id.to_string())
     }
 
     /// The caller's queue for token verifications. Plaintext callers are told apart by their addresses.

@@ -19,6 +19,7 @@ pub(super) struct ObservedAttempt {
     is_stale: bool,
     is_aborted: bool,
     is_resent: bool,
+    is_refused_by_authorizer: bool,
 }
 
 impl ObservedAttempt {
@@ -31,6 +32,7 @@ impl ObservedAttempt {
             is_stale: false,
             is_aborted: false,
             is_resent: false,
+            is_refused_by_authorizer: false,
         }
     }
 
@@ -43,7 +45,7 @@ impl ObservedAttempt {
             RequestEvent::Response(status) => {
                 self.response = Some(Outcome::of_response(status, None));
                 // The time of an HTTP error says nothing about the pod's speed.
-                if self.response == Some(Outcome::Success) {
+                if self.response == Some(Outcome::Success) && !self.is_refused_by_authorizer {
                     self.record_latency();
                 }
             }
@@ -52,6 +54,7 @@ impl ObservedAttempt {
             RequestEvent::Failed(AttemptFailure::Stale) => self.is_stale = true,
             RequestEvent::Aborted(_) => self.is_aborted = true,
             RequestEvent::Resent => self.is_resent = true,
+            RequestEvent::RefusedByAuthorizer => self.is_refused_by_authorizer = true,
             _ => {}
         }
     }
@@ -71,6 +74,7 @@ impl ObservedAttempt {
 
     pub(super) fn end(self, outcome: Outcome, consecutive_errors: Option<u32>) -> EjectionChanges {
         let outcome = match outcome {
+            _ if self.is_refused_by_authorizer => return EjectionChanges::default(),
             // A healthy server may close a pooled connection at any time.
             _ if self.is_stale && self.is_resent => return EjectionChanges::default(),
             // A failed connect ejects its route, which may be a gateway.

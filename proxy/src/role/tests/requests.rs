@@ -13,6 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+mod authorizers;
 mod balancing;
 mod http1;
 mod http2;

@@ -8,7 +8,7 @@ fn ejections(mesh: &TestMesh) -> u64 {
 }
 
 /// The number of pods whose last attempt has counted as a failure.
-fn failures(mesh: &TestMesh) -> usize {
+pub(super) fn failures(mesh: &TestMesh) -> usize {
     mesh.chain.client.context.current.load().outbound[&service()].ports[&80].balancer().pods.failing_pods()
 }
 

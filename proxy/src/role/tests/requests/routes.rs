@@ -40,7 +40,7 @@ fn route(kind: ObjectKind, rules: &str) -> RoutingObject {
     object(kind, &format!("{{parentRefs: [{PARENT}], rules: [{rules}]}}"))
 }
 
-fn http_route(rules: &str) -> RoutingObject {
+pub(super) fn http_route(rules: &str) -> RoutingObject {
     route(ObjectKind::HttpRoute, rules)
 }
 
