@@ -33,6 +33,11 @@ jobs:
           init-shell: none
       - name: Update the package lists
         run: sudo apt-get update
+      - name: Install OPA with its Envoy plugin
+        run: |
+          sudo curl --fail --location --silent --show-error --output /usr/local/bin/opa_envoy \
+            https://github.com/open-policy-agent/opa-envoy-plugin/releases/download/v1.19.1-envoy/opa_envoy_linux_amd64_static
+          sudo chmod +x /usr/local/bin/opa_envoy
       - name: Install the toolchains
         run: |
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
