@@ -58,8 +58,8 @@ def main(source: Path, cache: Path, topology: Topology) -> int:
     mesh = Mesh(topology, os.fdopen(os.dup(1), "w"))
     os.dup2(2, 1)
     config = tomllib.loads((source / "scenario.toml").read_text())
-    if config.keys() - KNOWN_KEYS or not config.get("expected"):
-        raise ValueError(f"{source}/scenario.toml needs `expected`, and may only have {sorted(KNOWN_KEYS)}")
+    if config.keys() - KNOWN_KEYS or not config.get("expected", config.get("expected-in-mesh")):
+        raise ValueError(f"{source}/scenario.toml needs expected results, and may only have {sorted(KNOWN_KEYS)}")
     wanted = config.get("packages", {})
     tools = [*config.get("requires", []), *packages.required_tools(wanted)]
     if missing := [tool for tool in tools if not shutil.which(tool)]:
@@ -73,7 +73,8 @@ def main(source: Path, cache: Path, topology: Topology) -> int:
     directory.chmod(0o755)  # for servers that change their user
     started = time.monotonic()
     failures: list[str] = []
-    for run, through in [("direct", None), ("mesh", mesh)]:
+    runs: dict[str, Mesh | None] = {"direct": None, "mesh": mesh} if "expected" in config else {"mesh": mesh}
+    for run, through in runs.items():
         overrides = config.get("expected-in-mesh", {}) if through else {}
         lab = Lab(source, directory / run, roots, topology, through)
         try:
@@ -81,7 +82,7 @@ def main(source: Path, cache: Path, topology: Topology) -> int:
         except (Exception, RunInterrupted):
             failures.append(f"{run}: {traceback.format_exc()}")
             break
-        failures.extend(differences(run, results, config["expected"] | overrides))
+        failures.extend(differences(run, results, config.get("expected", {}) | overrides))
         if lab.has_bypassed_sidecar():
             failures.append(f"{run}: the caller's sidecar counted no request")
     print(f"{'FAILED' if failures else 'ok':6} {source.name} ({time.monotonic() - started:.0f} s)")

@@ -46,8 +46,9 @@ class Lab:
             variables = {"SERVICE_NAME": name, "POD_NAME": pod.name, "POD_IP": pod.ip, "POD_PORT": pod.port}
             return self._spawn(pod.directory.name, command(pod), {**variables, **(env(pod) if env else {})}, pod.directory)
 
-        port = self._topology["services"][name]["port"]
-        members = [Pod(f"pod-{i + 1}", i, self.pod_ips[i], port, self.directory / f"{name}-{i + 1}") for i in range(pods)]
+        spec = self._topology["services"][name]
+        port = spec["port"]
+        members = [Pod(pod["name"], i, pod["ip"], port, self.directory / f"{name}-{i + 1}") for i, pod in enumerate(spec["pods"][:pods])]
         service = Service(name, protocol, members, launch, ready, self.mesh, f"{self.client_ip}:{port}")
         self._services.append(service)
         service.start(*members)

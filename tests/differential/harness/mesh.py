@@ -9,10 +9,19 @@ from .client import request
 from .wait import wait_until
 
 
+class PodTopology(TypedDict):
+    name: str
+    ip: str
+    slice: str
+
+
 class ServiceTopology(TypedDict):
     port: int
+    cluster: str
+    gateway_admin: str
     manifests: list[str]
-    slices: list[str]
+    has_sidecars: bool
+    pods: list[PodTopology]
 
 
 class Topology(TypedDict):
@@ -20,7 +29,6 @@ class Topology(TypedDict):
     pod_ips: list[str]
     services: dict[str, ServiceTopology]
     caller_admin: str
-    gateway_admin: str
     workload_api: str
     east: str
     west: str
@@ -36,12 +44,13 @@ class Mesh:
     def publish(self, service: str, protocol: str, pods: list[int]) -> None:
         """Exports a service with these pods as its endpoints, and waits until the proxies have them."""
         spec = self._topology["services"][service]
-        manifests = "---\n".join(spec["manifests"] + [spec["slices"][pod] for pod in pods])
-        _apply(self._topology["west"], service, manifests.replace("- name: http\n", f"- name: {protocol}\n"))
+        manifests = "---\n".join(spec["manifests"] + [spec["pods"][pod]["slice"] for pod in pods])
+        _apply(spec["cluster"], service, manifests.replace("- name: http\n", f"- name: {protocol}\n"))
 
         def is_at_gateway() -> bool:
-            backends = _port_entries(self._topology["gateway_admin"], "inbound", service, "places")
-            return sum(1 for backend in backends if backend["ready"] and backend["inbound_proxy"]) == len(pods)
+            backends = _port_entries(spec["gateway_admin"], "inbound", service, "places")
+            has_sidecar = [bool(backend["inbound_proxy"]) for backend in backends if backend["ready"]]
+            return has_sidecar.count(spec["has_sidecars"]) == len(pods)
 
         def is_at_caller() -> bool:
             candidates = _port_entries(self._topology["caller_admin"], "outbound", service, "candidates")
@@ -54,6 +63,21 @@ class Mesh:
         """Replaces the routes and policies of the caller's cluster. The scenario must wait for their effect."""
         _apply(self._topology["east"], "routes", manifests)
 
+    def apply_policy(self, *rules: object) -> None:
+        """Replaces the AccessPolicy of all pods in `west`. The scenario must wait for its effect."""
+        policy = {
+            "apiVersion": "sealane.dev/v1alpha1",
+            "kind": "AccessPolicy",
+            "metadata": {"name": "cart", "namespace": "shop"},
+            "spec": {"rules": rules},
+        }
+        _apply(self._topology["west"], "policy", json.dumps(policy) + "\n")
+
+    def mesh_servers(self) -> None:
+        """Labels the namespace in `west`, so that calls inside that cluster use mTLS."""
+        namespace = "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {sealane.dev/mesh: sidecar}}\n"
+        _apply(self._topology["west"], "shop.namespace", namespace)
+
     def metric(self, name: str, **labels: str) -> int:
         """The sum of the samples with these labels at the caller's sidecar."""
         lines = _get(self._topology["caller_admin"], "/metrics").splitlines()
@@ -63,9 +87,23 @@ class Mesh:
         return sum(int(line.split()[-1]) for line in samples)
 
     def restart_sidecar(self, pod: str) -> None:
-        print(pod, file=self._parent, flush=True)
+        self._command("restart-sidecar", pod)
+
+    def restart_proxies(self) -> None:
+        """Kills the gateway and the sidecars of `west`, and starts them with their saved state."""
+        self._command("restart-proxies")
+
+    def restart_agent(self, *options: str) -> None:
+        """Kills the agent of `west` if it runs, and starts it. The options stay for later restarts."""
+        self._command("restart-agent", *options)
+
+    def kill_agent(self) -> None:
+        self._command("kill-agent")
+
+    def _command(self, *words: str) -> None:
+        print(*words, file=self._parent, flush=True)
         if not sys.stdin.readline():
-            raise ChildProcessError(f"the sidecar of {pod} did not restart")
+            raise ChildProcessError(f"{' '.join(words)} failed")
 
 
 def _apply(cluster: str, name: str, manifests: str) -> None:

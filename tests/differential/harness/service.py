@@ -44,6 +44,11 @@ class Service:
     pre_stop: Callable[[], object] = field(default=lambda: time.sleep(PRE_STOP_DELAY))
     _turns: "itertools.count[int]" = field(default_factory=itertools.count)
 
+    @property
+    def port(self) -> int:
+        """The port in the pods."""
+        return self.pods[0].port
+
     def addresses(self) -> list[str]:
         """The ready addresses. If no pod is ready, the direct run gets addresses that refuse connections."""
         if self.mesh:
