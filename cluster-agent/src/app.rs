@@ -507,6 +507,7 @@ impl Agent {
                 let policies = sealane_agent_sink::kubernetes::policies::PolicyStatusInputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
+                    config: c.common.subscribe(),
                     proxies: c.proxies.subscribe(),
                     others: c.other_replica_proxies.subscribe(),
                     key_sets: c.key_sets.statuses.subscribe(),

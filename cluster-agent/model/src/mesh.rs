@@ -1,7 +1,7 @@
 //! The configuration for calls inside the cluster: each meshed pod's `MeshConfig`, and the `LocalDestination` of each address
 //! that its sidecar subscribes to.
 //!
-//! Everything is computed from the index on demand. Only sidecars receive it, so gateways never learn of unexported Services.
+//! Everything is computed from the index on demand. Gateways learn of no unexported Service but their policies' authorizers.
 
 pub mod announced;
 mod destination;
@@ -9,7 +9,7 @@ mod pod_config;
 mod subscriptions;
 
 pub(crate) use destination::sidecar_routes;
-pub use destination::{Caller, local_destination};
+pub use destination::{Caller, authorizer_services, local_destination};
 pub use pod_config::mesh_config;
 pub use subscriptions::{LocalCallsDelta, LocalCallsState, MAX_SUBSCRIPTIONS};
 

@@ -48,8 +48,12 @@ pub struct SentRoutes {
     rate_limits: BTreeMap<ServiceKey, Vec<Option<wire::RateLimit>>>,
     /// For a gateway: the imports with gateway ports whose routes name an import as a backend.
     backend_users: MultiMap<ServiceKey, ServiceKey>,
-    /// For a gateway: the imports without gateway ports that it has as backends.
+    /// For a gateway: the imports without gateway ports that it has as backends or as authorizers.
     backend_imports: BTreeMap<ServiceKey, Arc<GatewayImport>>,
+    /// The imports that the proxy's policies name as authorizers.
+    authorizer_imports: BTreeSet<ServiceKey>,
+    /// The imports that have joined or left that set since the last delta.
+    changed_authorizers: BTreeSet<ServiceKey>,
 }
 
 impl SentRoutes {
@@ -80,7 +84,22 @@ impl SentRoutes {
             rate_limits: BTreeMap::new(),
             backend_users: MultiMap::default(),
             backend_imports: BTreeMap::new(),
+            authorizer_imports: BTreeSet::new(),
+            changed_authorizers: BTreeSet::new(),
         }
+    }
+
+    /// The imports that the proxy's policies name as authorizers.
+    #[must_use]
+    pub fn authorizer_imports(&self) -> &BTreeSet<ServiceKey> {
+        &self.authorizer_imports
+    }
+
+    /// Sets these imports for the next delta. Returns whether they changed.
+    pub fn set_authorizer_imports(&mut self, imports: BTreeSet<ServiceKey>) -> bool {
+        self.changed_authorizers.extend(imports.symmetric_difference(&self.authorizer_imports).cloned());
+        self.authorizer_imports = imports;
+        !self.changed_authorizers.is_empty()
     }
 
     /// Returns the upserts and deletes that bring the proxy up to date.
@@ -107,6 +126,7 @@ impl SentRoutes {
             ProxyConfigItemKey::Outbound(service) => Some(service.clone()),
             ProxyConfigItemKey::Inbound(_) | ProxyConfigItemKey::Peer(_) => None,
         }));
+        imports.append(&mut self.changed_authorizers);
         let mut routes = BTreeMap::new();
         for service in &imports {
             let item = self.config.outbound(&self.role, service);
@@ -185,7 +205,7 @@ impl SentRoutes {
         let mut message = convert::item(item);
         match (&mut message.kind, item) {
             (Some(Kind::Outbound(outbound)), ProxyConfigItem::GatewayImport(gateway)) => {
-                // An import without gateway ports is only a backend of routes.
+                // An import without gateway ports is only a backend of routes, or an authorizer.
                 outbound.by_request = routing.is_some() || gateway.gateway_ports.is_empty();
                 outbound.routing = routing;
             }
@@ -201,8 +221,8 @@ impl SentRoutes {
         message
     }
 
-    /// Returns the changes to the imports that a gateway has only as backends. `imports` are those whose gateway ports or
-    /// routes may have changed.
+    /// Returns the changes to the imports that a gateway has only as backends or as authorizers. `imports` are those whose
+    /// gateway ports, routes or use may have changed.
     fn update_backend_imports(
         &mut self,
         own: &LocalCluster,
@@ -226,10 +246,17 @@ impl SentRoutes {
         let mut changes = Vec::new();
         for service in affected {
             let has_ports = now.gateway_imports.all().contains_key(service);
-            let outbound =
-                now.outbound.get(service).filter(|_| !has_ports && self.backend_users.contains_key(service));
-            let import =
-                outbound.map(|outbound| Arc::new(GatewayImport::new(outbound, &own.cluster, Vec::new())));
+            let is_authorizer = self.authorizer_imports.contains(service);
+            let is_needed = !has_ports && (is_authorizer || self.backend_users.contains_key(service));
+            let import = now.outbound.get(service).filter(|_| is_needed).map(|outbound| {
+                let backend = GatewayImport::new(outbound, &own.cluster, Vec::new());
+                // The gateway itself calls an authorizer, so it needs the endpoints of its own network too.
+                Arc::new(if is_authorizer {
+                    GatewayImport { import: outbound.import.clone(), ..backend }
+                } else {
+                    backend
+                })
+            });
             let sent = match &import {
                 Some(import) => self.backend_imports.insert(service.clone(), import.clone()),
                 None => self.backend_imports.remove(service),

@@ -3,6 +3,8 @@
 //! Invariant: a proxy receives only what its certificate authorizes. A change that does not affect it sends nothing. A slow
 //! proxy gets the latest values when it is ready, so it costs one buffered delta.
 
+mod authorizers;
+
 use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
 use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
@@ -300,8 +302,11 @@ impl ConfigService {
         now: &Arc<SharedProxyConfig>,
     ) -> (Vec<wire::ProxyItem>, Vec<wire::ProxyItemKey>) {
         let looks_up_imports = hello::has_feature(&proxy.hello, hello::FEATURE_IMPORT_LOOKUPS);
-        let selected =
-            proxy.subscriber.as_ref().filter(|_| looks_up_imports).map(|it| it.select_imports(now));
+        let selected = proxy
+            .subscriber
+            .as_ref()
+            .filter(|_| looks_up_imports)
+            .map(|it| it.select_imports(now, sent.authorizer_imports()));
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         sent.next_delta(&index, &self.own, selected.as_ref().unwrap_or(now))
     }
@@ -427,6 +432,7 @@ impl ConfigService {
         let (mut drain, mut sent_drain) = (self.drain.clone(), None);
         let (mut unlisted_pods, mut pod_access) =
             (proxy.unlisted_pods.subscribe(), SentPodAccess::new(proxy.pod_uid.clone()));
+        let mut authorizers = authorizers::AuthorizerSubscriber::new(self, proxy);
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
@@ -446,7 +452,7 @@ impl ConfigService {
                 .flatten();
             let gateway_drain_s = *drain.borrow_and_update();
             let drain_changed = std::mem::replace(&mut sent_drain, gateway_drain_s) != gateway_drain_s;
-            let access_changed = self.update_pod_access(proxy, &mut pod_access)?;
+            let access_changed = self.update_pod_access(proxy, &mut pod_access)? | authorizers.refresh();
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
             let local = self.local_calls_delta(proxy, &now);
             let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
@@ -471,6 +477,7 @@ impl ConfigService {
                     ..wire::ProxyDelta::default()
                 };
                 pod_access.extend(&mut delta);
+                authorizers.extend(&mut delta, &mut last_sent, &now);
                 if let Some(subscriber) = &proxy.subscriber {
                     subscriber.extend(&mut delta, local);
                 }
@@ -490,6 +497,7 @@ impl ConfigService {
                 changed = origins.changed(), if proxy.supports_gateway_ports => if changed.is_err() { return Ok(()) },
                 changed = drain.changed() => if changed.is_err() { return Ok(()) },
                 () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
+                () = authorizers.changed() => {}
                 () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
                 Ok(()) = unlisted_pods.changed() => {}
                 () = proxy.key_sets.changed() => {}

@@ -36,6 +36,8 @@ struct RegistryState {
     streams: BTreeMap<u64, Arc<StreamState>>,
     by_address: BTreeSet<(IpAddr, u64)>,
     by_pod: BTreeSet<(PodKey, u64)>,
+    /// Signals the changes of the Services that proxies ask as authorizers.
+    by_service: BTreeMap<ServiceKey, watch::Sender<()>>,
     lookup_ranges: Vec<Cidr>,
 }
 
@@ -65,10 +67,15 @@ impl SubscriptionRegistry {
         if !changes.pods.is_empty() {
             self.pod_changes.send_replace(());
         }
-        if changes.addresses.is_empty() && changes.pods.is_empty() {
+        if changes.addresses.is_empty() && changes.services.is_empty() && changes.pods.is_empty() {
             return;
         }
         let mut registry = lock(&self.state);
+        changes
+            .services
+            .iter()
+            .filter_map(|service| registry.by_service.get(service))
+            .for_each(|changed| changed.send_replace(()));
         let lookup_ranges = index.lookup_ranges();
         if registry.lookup_ranges != lookup_ranges {
             registry.lookup_ranges = lookup_ranges;
@@ -106,6 +113,13 @@ impl SubscriptionRegistry {
     /// Signals each change of a pod, or of what applies to it.
     pub(crate) fn pod_changes(&self) -> watch::Receiver<()> {
         self.pod_changes.subscribe()
+    }
+
+    /// Signals each change of a Service or of its endpoints. The Service need not exist yet.
+    pub(super) fn service_changes(&self, service: &ServiceKey) -> watch::Receiver<()> {
+        let by_service = &mut lock(&self.state).by_service;
+        by_service.retain(|_, changed| !changed.is_closed());
+        by_service.entry(service.clone()).or_default().subscribe()
     }
 
     /// Registers the stream of a pod's sidecar until the result is dropped.
@@ -163,11 +177,15 @@ impl Subscriber {
         self.stream.update(|state| state.add_test_call_import(service));
     }
 
-    /// The configuration with only the imports that the proxy has looked up.
-    pub(super) fn select_imports(&self, config: &Arc<SharedProxyConfig>) -> Arc<SharedProxyConfig> {
+    /// The configuration with only the imports that the proxy has looked up, or asks as authorizers.
+    pub(super) fn select_imports(
+        &self,
+        config: &Arc<SharedProxyConfig>,
+        authorizers: &BTreeSet<ServiceKey>,
+    ) -> Arc<SharedProxyConfig> {
         let mut imports = lock(&self.registry.imports);
         imports.update(config);
-        Arc::new(lock(&self.stream.state).select_imports(&imports))
+        Arc::new(lock(&self.stream.state).select_imports(&imports, authorizers))
     }
 
     /// Whether a further delta is due.

@@ -12,6 +12,8 @@ use std::net::IpAddr;
 pub struct MeshChanges {
     /// The addresses whose `LocalDestination` may differ.
     pub addresses: BTreeSet<IpAddr>,
+    /// The Services whose ports or endpoints may differ, including headless ones.
+    pub services: BTreeSet<ServiceKey>,
     /// The pods whose `MeshConfig`, node or zone may differ.
     pub pods: BTreeSet<PodKey>,
     /// The pods that are new, or have a new UID.
@@ -60,8 +62,10 @@ impl ClusterIndex {
         services: impl IntoIterator<Item = &'a ServiceKey>,
         changes: &mut MeshChanges,
     ) {
-        let services = services.into_iter().filter_map(|key| self.services.get(key));
-        changes.addresses.extend(services.flat_map(|service| &service.cluster_ips));
+        for (key, service) in services.into_iter().filter_map(|key| self.services.get_key_value(key)) {
+            changes.services.insert(key.clone());
+            changes.addresses.extend(&service.cluster_ips);
+        }
     }
 
     fn concerns_mesh(&self, change: &IndexChange) -> bool {

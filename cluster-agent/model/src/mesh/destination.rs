@@ -4,7 +4,7 @@ use super::pod_config::{meshed_peer, service_ports};
 use crate::catalog::LocalCluster;
 use crate::index::{ClusterIndex, PodInfo, ServiceInfo, SliceEndpoint};
 use crate::routing::RouteTables;
-use sealane_core::model::service::{InternalTrafficPolicy, Port, Protocol, SessionAffinity};
+use sealane_core::model::service::{InternalTrafficPolicy, IpFamily, Port, Protocol, SessionAffinity};
 use sealane_core::name::{Namespace, PodKey, ServiceKey, TopologyName};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
@@ -12,7 +12,7 @@ use sealane_proto::agent::v1::local_destination::Kind;
 use sealane_proto::convert::field;
 use sealane_route::object::Target;
 use sealane_route::table::Backend;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 
@@ -70,7 +70,8 @@ pub fn local_destination(
     let kind = match index.service_at(address) {
         Some((key, _)) if key.namespace.as_str() == "default" && key.name.as_str() == "kubernetes" => None,
         Some((key, service)) => Some(Kind::Service(
-            ServiceLookup { index, own, caller, key, service, address }.to_wire(MAX_ENDPOINTS),
+            ServiceLookup { index, own, caller, key, service, is_ipv4: address.is_ipv4() }
+                .to_wire(MAX_ENDPOINTS),
         )),
         None => local_pod(index, own, address).map(Kind::Pod),
     };
@@ -104,11 +105,52 @@ fn backend_destinations(
 ) -> Vec<wire::LocalDestination> {
     let destination = |(&address, &key): (&IpAddr, &&ServiceKey)| {
         let service = index.services.get(key).filter(|service| service.cluster_ips.contains(&address));
-        let lookup = service.map(|service| ServiceLookup { index, own, caller, key, service, address });
+        let lookup = service.map(|service| ServiceLookup {
+            index,
+            own,
+            caller,
+            key,
+            service,
+            is_ipv4: address.is_ipv4(),
+        });
         let kind = lookup.map(|lookup| Kind::Service(lookup.to_wire(MAX_ENDPOINTS / backends.len())));
         wire::LocalDestination { address: field::address_bytes(address), kind }
     };
     backends.iter().map(destination).collect()
+}
+
+/// The existing Services among a proxy's authorizers, with their endpoints of the primary address family. They share the limit on
+/// endpoints. `pod` is `None` for a gateway, which is on no node.
+#[must_use]
+pub fn authorizer_services(
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    pod: Option<&PodKey>,
+    named: &BTreeSet<ServiceKey>,
+) -> Vec<wire::LocalService> {
+    let lookup = |key: &ServiceKey| {
+        let (service, no_pod) =
+            (index.services.get(key)?, PodKey { namespace: key.namespace.clone(), name: "".into() });
+        let caller = &Caller::of_sidecar(index, own, pod.unwrap_or(&no_pod));
+        let is_ipv4 = service
+            .cluster_ips
+            .first()
+            .map_or(service.facts.ip_families.first() != Some(&IpFamily::V6), IpAddr::is_ipv4);
+        let mut found =
+            ServiceLookup { index, own, caller, key, service, is_ipv4 }.to_wire(MAX_ENDPOINTS / named.len());
+        if pod.is_none() && own.on_kubernetes {
+            // Tenants can list any address in an EndpointSlice, and a gateway may reach more than their pods do.
+            let is_own_pod = |endpoint: &wire::LocalEndpoint| {
+                let owner = field::address(&endpoint.address, "address")
+                    .ok()
+                    .and_then(|address| index.newest_pod_at(address));
+                owner.is_some_and(|(owner, _)| owner.namespace == key.namespace)
+            };
+            found.ports.iter_mut().for_each(|port| port.endpoints.retain(is_own_pod));
+        }
+        Some(found)
+    };
+    named.iter().filter_map(lookup).collect()
 }
 
 fn local_pod(index: &ClusterIndex, own: &LocalCluster, address: IpAddr) -> Option<wire::LocalPod> {
@@ -129,14 +171,15 @@ fn local_pod(index: &ClusterIndex, own: &LocalCluster, address: IpAddr) -> Optio
     })
 }
 
-/// One caller's lookup of one cluster IP.
+/// One caller's lookup of one Service.
 struct ServiceLookup<'a> {
     index: &'a ClusterIndex,
     own: &'a LocalCluster,
     caller: &'a Caller,
     key: &'a ServiceKey,
     service: &'a ServiceInfo,
-    address: IpAddr,
+    /// The address family of the endpoints.
+    is_ipv4: bool,
 }
 
 /// An endpoint that is ready, or terminating and still serving.
@@ -171,7 +214,7 @@ impl ServiceLookup<'_> {
         let mut candidates: BTreeMap<(IpAddr, u16), Candidate> = BTreeMap::new();
         for (_, slice) in self.index.slices_of(self.key) {
             let Some(app_port) = slice.target_port(port) else { continue };
-            for endpoint in slice.endpoints.iter().filter(|e| e.address.is_ipv4() == self.address.is_ipv4()) {
+            for endpoint in slice.endpoints.iter().filter(|e| e.address.is_ipv4() == self.is_ipv4) {
                 let key = (endpoint.address, app_port);
                 if candidates.get(&key).is_none_or(|other| !other.ready) {
                     candidates.extend(self.candidate(endpoint, app_port).map(|candidate| (key, candidate)));

@@ -146,12 +146,16 @@ impl LocalCallsState {
 
     /// The configuration of a proxy that looks imports up. Call it before [`LocalCallsState::next_delta`], so that an import
     /// arrives with the answer for its address.
-    pub fn select_imports(&mut self, imports: &ImportIndex) -> SharedProxyConfig {
+    pub fn select_imports(
+        &mut self,
+        imports: &ImportIndex,
+        authorizers: &BTreeSet<ServiceKey>,
+    ) -> SharedProxyConfig {
         if self.import_lookups.as_ref() != Some(imports.lookups()) {
             self.import_lookups = Some(imports.lookups().clone());
             self.is_config_stale = true;
         }
-        imports.select(self.addresses(), self.test_call_imports.iter())
+        imports.select(self.addresses(), self.test_call_imports.iter().chain(authorizers))
     }
 
     /// Adds an import that a test call needs to the selected ones.

@@ -12,10 +12,11 @@ use kube::Client;
 use kube::api::{Api, ApiResource, GroupVersionKind, Patch, PatchParams};
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_model::authorizer_status::authorizer_ready;
 use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
-use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus};
+use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::token_keys::{KeySetStatuses, keys_ready};
 use sealane_core::labels::MANAGER_NAME;
 use sealane_runtime::watch_ext;
@@ -42,6 +43,8 @@ pub struct PolicyStatusInputs {
     pub index: Arc<RwLock<ClusterIndex>>,
     /// The catalog, which changes when policies or the pods behind exports change.
     pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
+    /// The configuration of the proxies, which has the imports.
+    pub config: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The status of the proxies connected to this agent replica.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The reports of other replicas' proxies.
@@ -55,6 +58,7 @@ pub struct PolicyStatusInputs {
 impl PolicyStatusInputs {
     fn wanted(&mut self) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
         self.catalog.mark_unchanged();
+        let config = self.config.borrow().clone();
         let (callers, uncaptured, outdated) = {
             let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
             let all = || proxies.values().chain(others.iter());
@@ -65,6 +69,10 @@ impl PolicyStatusInputs {
         let key_sets = self.key_sets.borrow_and_update().clone();
         for (key, status) in &mut wanted {
             status.drafts.extend(index.policies.get(key).and_then(|policy| keys_ready(policy, &key_sets)));
+            let access = index.policies.get(key).and_then(|policy| policy.access.as_deref());
+            status
+                .drafts
+                .extend(access.and_then(|access| authorizer_ready(access, &index, config.as_deref())));
         }
         wanted
     }
@@ -187,6 +195,7 @@ mod tests {
         let mut inputs = PolicyStatusInputs {
             index: Arc::default(),
             catalog: watch::Sender::default().subscribe(),
+            config: watch::Sender::default().subscribe(),
             proxies: watch::Sender::default().subscribe(),
             others: watch::Sender::default().subscribe(),
             key_sets: watch::Sender::default().subscribe(),
@@ -229,6 +238,7 @@ mod tests {
         let inputs = PolicyStatusInputs {
             index: index.clone(),
             catalog: catalog.subscribe(),
+            config: watch::Sender::default().subscribe(),
             proxies: proxies.subscribe(),
             others: others.subscribe(),
             key_sets: watch::Sender::default().subscribe(),

@@ -1,5 +1,6 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
+mod authorizers;
 mod local_calls;
 mod token_keys;
 

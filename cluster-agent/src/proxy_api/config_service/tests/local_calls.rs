@@ -8,7 +8,7 @@ use serde_json::json;
 const FEATURES: [&str; 2] = [hello::FEATURE_LOCAL_CALLS, hello::FEATURE_ACCESS_POLICIES];
 const CLUSTER_IP: [u8; 4] = [10, 96, 0, 1];
 
-fn meshed_pod() -> IndexChange {
+pub(super) fn meshed_pod() -> IndexChange {
     let metadata = json!({"name": "cart-0", "namespace": "shop", "labels": {MESH_LABEL: "sidecar"},
         "annotations": {INBOUND_PORT: "15008", sealane_core::labels::INJECTED_MESH: "sidecar"}});
     let object = json!({"metadata": metadata, "spec": {"serviceAccountName": "cart"}, "status": {"podIP": "10.1.0.1"}});
@@ -25,7 +25,7 @@ fn unexported_service() -> IndexChange {
     IndexChange::Put(IndexedObject::Service(key, service))
 }
 
-fn apply(agent: &ConfigServiceFixture, change: IndexChange) {
+pub(super) fn apply(agent: &ConfigServiceFixture, change: IndexChange) {
     let (mut index, mut changes) = (agent.index.write().unwrap(), MeshChanges::default());
     index.apply_tracked(change, &mut changes);
     agent.subscriptions.announce_created_pods(&mut index, &mut changes);
