@@ -3,6 +3,7 @@
 //! An [`AccessTable`] holds the policies of one pod, and decides about its connections and requests.
 
 mod authorizer;
+mod capture;
 mod denial;
 mod overlap;
 mod path;
@@ -12,6 +13,7 @@ mod table;
 mod token;
 
 pub use authorizer::{Authorizer, AuthorizerProtocol, is_authorizer_header};
+pub use capture::PortSet;
 pub use denial::{Denial, DenialCause};
 pub use overlap::RuleOverlap;
 pub use path::{PathPattern, PathPatternError, RequestPath};

@@ -2,12 +2,12 @@
 //! header. It does no I/O.
 //!
 //! The kubelet is a plaintext caller too, and cannot be exempted by address, because other callers share its address. So its
-//! probes are rewritten to a sidecar port, and the sidecar runs them against the application. Other kubelet requests, such
-//! as HTTP lifecycle hooks, cannot be rewritten; a pod that has them gets no inbound capture.
+//! probes of captured ports are rewritten to a sidecar port, and the sidecar runs them against the application. Other kubelet
+//! requests, such as HTTP lifecycle hooks, cannot be rewritten; a pod that has them gets no inbound capture.
 
 use super::{APP_PROBE_PORT, INBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT};
 use http::{HeaderName, HeaderValue, Uri};
-use sealane_agent_model::index::OPEN_PORTS;
+use sealane_agent_model::index::{OPEN_PORTS, PortSet};
 use serde_json::{Value, json};
 use std::num::NonZeroU16;
 
@@ -22,6 +22,8 @@ const LIFECYCLE_HOOKS: [&str; 2] = ["postStart", "preStop"];
 const INBOUND_TO_PORT_FLAG: &str = "--inbound-to-port=";
 const EXCLUDE_INBOUND_PORT_FLAG: &str = "--exclude-inbound-port=";
 const CAPTURE_INBOUND_FLAG: &str = "--capture-inbound=";
+/// Both containers have this flag.
+const CAPTURE_PORTS_FLAG: &str = "--capture-inbound-ports=";
 const APP_PROBE_FLAG: &str = "--app-probe=";
 /// Size limit of a serialized probe. The kernel allows 128 KiB per argument; real probes have a few hundred bytes.
 const MAX_PROBE_BYTES: usize = 16 * 1024;
@@ -40,23 +42,25 @@ struct RewrittenProbe {
 /// The changes needed to capture a pod's inbound connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct InboundCapturePlan {
+    ports: PortSet,
     excluded_ports: Vec<NonZeroU16>,
     probes: Vec<RewrittenProbe>,
 }
 
 impl InboundCapturePlan {
-    /// Plans capture for a pod. The ports in `open` are excluded.
+    /// Plans the capture of these ports of a pod. The ports in `open` are excluded.
     ///
     /// # Errors
     /// Fails with the reason if capture would break the pod.
-    pub(super) fn of(pod: &Value, open: &[NonZeroU16]) -> Result<Self, String> {
+    pub(super) fn of(pod: &Value, ports: PortSet, open: &[NonZeroU16]) -> Result<Self, String> {
+        let is_captured = |port: NonZeroU16| ports.contains(port.get()) && !open.contains(&port);
         let mut rewritten = Vec::new();
         for list in ["initContainers", "containers"] {
             for (at, container) in pod["spec"][list].as_array().into_iter().flatten().enumerate() {
                 check_port_conflicts(container)?;
                 let name = container["name"].as_str().unwrap_or_default();
                 for hook in LIFECYCLE_HOOKS {
-                    let sent = captured_handler(&container["lifecycle"][hook], container, open);
+                    let sent = captured_handler(&container["lifecycle"][hook], container, is_captured);
                     if !matches!(sent, Ok(None)) {
                         return Err(format!(
                             "the kubelet calls the hook {hook} of the container {name} over the network: \
@@ -66,7 +70,7 @@ impl InboundCapturePlan {
                 }
                 for (field, kind) in PROBE_KINDS {
                     let (probe, name) = (&container[field], format!("{name}/{kind}"));
-                    let found = captured_handler(probe, container, open)
+                    let found = captured_handler(probe, container, is_captured)
                         .map_err(|why| format!("the probe {name} {why}"))?;
                     let Some((handler_kind, handler_spec)) = found else { continue };
                     let argument = argument(&name, probe, handler_kind, handler_spec)
@@ -76,7 +80,16 @@ impl InboundCapturePlan {
                 }
             }
         }
-        Ok(InboundCapturePlan { excluded_ports: open.to_vec(), probes: rewritten })
+        Ok(InboundCapturePlan { ports, excluded_ports: open.to_vec(), probes: rewritten })
+    }
+
+    /// The captured ports, separated by commas; `None` if all are captured.
+    pub(super) fn port_list(&self) -> Option<String> {
+        self.ports.to_filter().iter().map(ToString::to_string).reduce(|list, port| format!("{list},{port}"))
+    }
+
+    fn ports_arg(&self) -> Option<String> {
+        self.port_list().map(|list| format!("{CAPTURE_PORTS_FLAG}{list}"))
     }
 
     /// The JSON patch operations that rewrite the application containers' probes to go through the sidecar.
@@ -93,7 +106,10 @@ impl InboundCapturePlan {
             .into_iter()
             .chain(self.excluded_ports.iter().map(|port| port.get()));
         let excluded = ports.map(|port| format!("{EXCLUDE_INBOUND_PORT_FLAG}{port}"));
-        [format!("{INBOUND_TO_PORT_FLAG}{INBOUND_CAPTURE_PORT}")].into_iter().chain(excluded)
+        [format!("{INBOUND_TO_PORT_FLAG}{INBOUND_CAPTURE_PORT}")]
+            .into_iter()
+            .chain(self.ports_arg())
+            .chain(excluded)
     }
 
     /// The sidecar's arguments for inbound capture: its listen ports, and the application probes that it runs.
@@ -102,7 +118,10 @@ impl InboundCapturePlan {
             format!("{CAPTURE_INBOUND_FLAG}[::]:{INBOUND_CAPTURE_PORT}"),
             format!("--probe-port={APP_PROBE_PORT}"),
         ];
-        listeners.into_iter().chain(self.probes.iter().map(|rewritten| rewritten.argument.clone()))
+        listeners
+            .into_iter()
+            .chain(self.ports_arg())
+            .chain(self.probes.iter().map(|rewritten| rewritten.argument.clone()))
     }
 
     /// Whether a rewritten probe belongs to an init container before `index`.
@@ -163,10 +182,16 @@ pub(super) fn excluded_ports(args: &[String]) -> Option<Vec<NonZeroU16>> {
     args.iter().any(|arg| arg.starts_with(INBOUND_TO_PORT_FLAG)).then(|| ports.collect())
 }
 
+/// The captured ports in the arguments of an injected container that has inbound capture.
+pub(super) fn captured_ports(args: &[String]) -> PortSet {
+    let lists = args.iter().filter_map(|arg| arg.strip_prefix(CAPTURE_PORTS_FLAG));
+    PortSet::from_filter(lists.flat_map(|list| list.split(',')).filter_map(|port| port.parse().ok()))
+}
+
 /// Removes the inbound capture flags from an injected container's arguments. The sidecar keeps serving its probes.
 pub(super) fn without_capture_args(args: &[String]) -> Vec<String> {
     let is_of_capture = |arg: &String| {
-        [INBOUND_TO_PORT_FLAG, EXCLUDE_INBOUND_PORT_FLAG, CAPTURE_INBOUND_FLAG]
+        [INBOUND_TO_PORT_FLAG, EXCLUDE_INBOUND_PORT_FLAG, CAPTURE_INBOUND_FLAG, CAPTURE_PORTS_FLAG]
             .into_iter()
             .any(|start| arg.starts_with(start))
     };
@@ -191,7 +216,7 @@ fn check_port_conflicts(container: &Value) -> Result<(), String> {
 fn captured_handler(
     probe: &Value,
     container: &Value,
-    open: &[NonZeroU16],
+    is_captured: impl Fn(NonZeroU16) -> bool,
 ) -> Result<Option<(&'static str, Value)>, String> {
     let Some(handler_kind) =
         NETWORK_HANDLERS.into_iter().find(|handler_kind| probe[*handler_kind].is_object())
@@ -202,7 +227,7 @@ fn captured_handler(
     let port = resolve_port(&handler_spec["port"], container).ok_or_else(|| {
         format!("uses the port {}, which its container does not declare", handler_spec["port"])
     })?;
-    if open.contains(&port) {
+    if !is_captured(port) {
         return Ok(None);
     }
     if handler_spec["host"].as_str().is_some_and(|host| !host.is_empty()) {
@@ -288,7 +313,7 @@ mod tests {
             "readinessProbe": {"grpc": {"port": 8081, "service": ""}},
             "startupProbe": {"exec": {"command": ["true"]}},
         }]}});
-        let inbound = InboundCapturePlan::of(&pod, &[port(9090)]).unwrap();
+        let inbound = InboundCapturePlan::of(&pod, PortSet::All, &[port(9090)]).unwrap();
         let get = |kind: &str| json!({"path": format!("/app-health/cart/{kind}"), "port": 15021});
         let expected = [
             json!({"op": "add", "path": "/spec/containers/1/livenessProbe",
@@ -326,7 +351,8 @@ mod tests {
         for (mut container, why) in table {
             container["name"] = json!("a");
             let reason =
-                InboundCapturePlan::of(&json!({"spec": {"containers": [container]}}), &[]).unwrap_err();
+                InboundCapturePlan::of(&json!({"spec": {"containers": [container]}}), PortSet::All, &[])
+                    .unwrap_err();
             assert!(reason.contains(why), "{reason}");
         }
     }
@@ -336,7 +362,11 @@ mod tests {
         let container = json!({"name": "a", "livenessProbe": {"httpGet": {"port": 80, "host": "a.test"}},
             "lifecycle": {"preStop": {"httpGet": {"port": 80}}}});
         let inbound =
-            InboundCapturePlan::of(&json!({"spec": {"containers": [container]}}), &[port(80)]).unwrap();
-        assert_eq!(inbound, InboundCapturePlan { excluded_ports: vec![port(80)], probes: vec![] });
+            InboundCapturePlan::of(&json!({"spec": {"containers": [container]}}), PortSet::All, &[port(80)])
+                .unwrap();
+        assert_eq!(
+            inbound,
+            InboundCapturePlan { ports: PortSet::All, excluded_ports: vec![port(80)], probes: vec![] }
+        );
     }
 }

@@ -8,8 +8,7 @@ use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
 use super::options::{InjectOptions, NamespaceMetadata};
 use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
 use super::{SidecarSettings, mesh, node_mode, patch, reinvocation};
-use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation, PolicyKey};
+use sealane_agent_model::index::{CaptureRequirement, ClusterIndex, NodeProxyInstallation};
 use sealane_core::name::{NameError, Namespace};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -128,8 +127,8 @@ impl SidecarInjector {
             let changes = [mesh::reconcile_annotation(&pod), changes].concat();
             return Ok(AdmissionOutcome { changes, warning, denial: None });
         }
-        let (policy, settings) = (self.mtls_policy(&namespace, &pod), self.settings.clone());
-        let review = PodReview { namespace, pod, removal: Vec::new(), ranges, policy, settings };
+        let (required_capture, settings) = (self.required_capture(&namespace, &pod), self.settings.clone());
+        let review = PodReview { namespace, pod, removal: Vec::new(), ranges, required_capture, settings };
         let review = Arc::new(review.without_sidecar().map_err(DryRunError::Malformed)?);
         let error = match self.check_in_background(review.clone()).await {
             Ok(outcome) => return Ok(outcome),
@@ -263,13 +262,12 @@ impl SidecarInjector {
         mesh::has_sidecar_of_other_mode(pod, &self.indexed_namespace(namespace).labels)
     }
 
-    /// The AccessPolicy that refuses or reports plaintext callers of a pod. The index is complete here, because an agent is
+    /// The inbound capture that the AccessPolicies of a pod need. The index is complete here, because an agent is
     /// not ready before it has read the policies.
-    fn mtls_policy(&self, namespace: &Namespace, pod: &Value) -> Option<PolicyKey> {
+    fn required_capture(&self, namespace: &Namespace, pod: &Value) -> Option<CaptureRequirement> {
         let labels = serde_json::from_value::<BTreeMap<String, String>>(pod["metadata"]["labels"].clone());
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let (policy, mtls) = index.mtls_for_labels(namespace, &labels.unwrap_or_default().into())?;
-        (mtls != PodMtlsMode::Permissive).then(|| policy.clone())
+        index.required_capture(namespace, &labels.unwrap_or_default().into())
     }
 }
 

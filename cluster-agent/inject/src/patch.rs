@@ -10,7 +10,7 @@ use super::{
     CAPTURE_TEST_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, SidecarSettings,
 };
 use sealane_agent_identity::roots_config_map;
-use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
+use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
     CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_MESH, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
@@ -95,6 +95,9 @@ pub(super) fn inject(
         (INBOUND_CAPTURE, is_inbound.to_string()),
         (STATUS_ANNOTATION, one_line(status)),
     ];
+    if let CapturePlan::Redirect(_, Some(inbound)) = capture {
+        annotations.extend(inbound.port_list().map(|list| (INBOUND_CAPTURE_PORTS, list)));
+    }
     if options.meshed {
         annotations.push((INJECTED_MESH, MESH_SIDECAR.to_owned()));
     }

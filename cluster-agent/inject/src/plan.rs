@@ -7,7 +7,7 @@ use super::patch::{self, CapturePlan};
 use super::uid::ProxyUid;
 use super::{INJECTED_BY, SidecarSettings, identity_header, sizing, strip};
 use data_encoding::HEXLOWER;
-use sealane_agent_model::index::PolicyKey;
+use sealane_agent_model::index::{CaptureRequirement, PortSet};
 use sealane_core::labels::MeshMode;
 use sealane_core::name::Namespace;
 use sealane_core::net::cidr::Cidr;
@@ -90,8 +90,8 @@ pub(super) struct PodReview {
     pub(super) removal: Vec<Value>,
     /// The cluster's Service ranges; empty while unknown.
     pub(super) ranges: Vec<Cidr>,
-    /// The policy that refuses or reports plaintext callers of the pod.
-    pub(super) policy: Option<PolicyKey>,
+    /// The inbound capture that the pod's policies need.
+    pub(super) required_capture: Option<CaptureRequirement>,
     pub(super) settings: Arc<SidecarSettings>,
 }
 
@@ -210,13 +210,17 @@ impl PodReview {
                 "its connections are not captured, only those to ports of sealane.dev/outbound: {reason}"
             ));
         }
-        let needs_inbound = self.policy.is_some() || !options.identity_header_ports.is_empty();
-        let inbound = needs_inbound.then(|| match is_captured {
-            true => InboundCapturePlan::of(&self.pod, &options.open_ports),
+        let inbound_ports = match options.identity_header_ports.is_empty() {
+            true => self.required_capture.as_ref().map(|required| required.ports.clone()),
+            false => Some(PortSet::All),
+        };
+        let inbound = inbound_ports.map(|ports| match is_captured {
+            true => InboundCapturePlan::of(&self.pod, ports, &options.open_ports),
             false => Err("no connection of the pod is captured".to_owned()),
         });
         let uncaptured = inbound.as_ref().and_then(|inbound| inbound.as_ref().err());
-        if let (Some(policy), Some(reason)) = (&self.policy, uncaptured) {
+        if let (Some(CaptureRequirement { policy, .. }), Some(reason)) = (&self.required_capture, uncaptured)
+        {
             notes.push(format!(
                 "plaintext callers reach it whatever the AccessPolicy {policy} says: {reason}"
             ));

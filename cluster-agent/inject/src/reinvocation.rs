@@ -50,7 +50,7 @@ pub(super) fn reinvocation_patch(pod: &Value) -> (Vec<Value>, Option<String>) {
     let Some((open, rules, proxy)) = captured else { return (Vec::new(), None) };
     // Probes that were already rewritten are not rewritten again: they target the sidecar's probe port, which is excluded
     // from capture.
-    match InboundCapturePlan::of(pod, &open) {
+    match InboundCapturePlan::of(pod, inbound::captured_ports(&rules.args), &open) {
         Ok(inbound) => {
             let mut changes: Vec<Value> = inbound.changes().collect();
             if !changes.is_empty() {

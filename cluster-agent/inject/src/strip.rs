@@ -4,7 +4,7 @@
 use super::patch;
 use super::patch::{IDENTITY_VOLUME, STATE_VOLUME};
 use super::{INJECTED_BY, inbound, mesh};
-use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT};
+use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT};
 use sealane_core::labels::{
     CAPTURE_CONTAINER, INJECTED_MESH, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
@@ -26,9 +26,16 @@ pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
         let injected = entries.rev().filter(|(_, entry)| names.iter().any(|name| entry["name"] == *name));
         changes.extend(injected.map(|(index, _)| remove(format!("/spec/{list}/{index}"))));
     }
-    let annotations =
-        [STATUS_ANNOTATION, INJECTED_BY, INJECTED_MESH, INJECTED_UID, INBOUND_PORT, INBOUND_CAPTURE]
-            .into_iter();
+    let annotations = [
+        STATUS_ANNOTATION,
+        INJECTED_BY,
+        INJECTED_MESH,
+        INJECTED_UID,
+        INBOUND_PORT,
+        INBOUND_CAPTURE,
+        INBOUND_CAPTURE_PORTS,
+    ]
+    .into_iter();
     let present = annotations.filter(|name| pod["metadata"]["annotations"][*name].is_string());
     changes.extend(present.map(|name| remove(patch::annotation_path(name))));
     changes

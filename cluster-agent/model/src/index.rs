@@ -9,6 +9,7 @@ mod endpoint_slice;
 mod endpoints;
 mod export;
 pub mod foreign;
+mod inbound_capture;
 mod injection;
 mod ip_owners;
 pub mod last_applied;
@@ -38,6 +39,7 @@ pub use endpoints::EndpointsPart;
 pub use export::{
     AllowedImporters, IMPORTERS_ANNOTATION, ServiceExport, ServiceExportObject, ServiceExportSpec,
 };
+pub use inbound_capture::{CaptureRequirement, INBOUND_CAPTURE_PORTS};
 pub use injection::PodInjectionState;
 pub use ip_owners::{WorkloadIdentity, WorkloadsByAddress};
 pub use lenient::LenientDeserialize;
@@ -57,6 +59,7 @@ pub use raw::{
 };
 pub(crate) use route::is_object_name;
 pub use route::{GrantKey, IndexedRoute, ReferenceGrant, StoredStatus};
+pub use sealane_route::access::PortSet;
 pub use service::ServiceInfo;
 
 pub use lenient::invalid_field_path;

@@ -1,8 +1,7 @@
 //! Computes which pods each node serves, and which conditions their workers' states ask for. Pure.
 
 use sealane_agent_inject::ProxyOptions;
-use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState, WorkerCondition};
+use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState, PortSet, WorkerCondition};
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::name::PodKey;
 use sealane_core::node_mode::NODE_PROXY;
@@ -74,9 +73,13 @@ impl NodeAssignments {
 
 fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool) -> EnrolledPod {
     let options = ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name)).ok();
-    let needs_inbound =
-        index.mtls_of(&key.namespace, pod).is_some_and(|(_, mode)| mode != PodMtlsMode::Permissive)
-            || options.as_ref().is_some_and(|options| !options.identity_header_ports.is_empty());
+    let inbound_ports =
+        match options.as_ref().is_some_and(|options| !options.identity_header_ports.is_empty()) {
+            true => PortSet::All,
+            false => index
+                .required_capture(&key.namespace, &pod.labels)
+                .map_or(PortSet::EMPTY, |required| required.ports),
+        };
     // The callers of a running pod must encrypt before their plaintext is refused. A pod that waits has no callers yet.
     let may_refuse = pod.mesh.node.is_announced() || pod.mesh.node.has_wait_container && !pod.ready;
     let numbers = |ports: &[NonZeroU16]| ports.iter().map(|port| port.get().into()).collect();
@@ -95,7 +98,8 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
             excluded_ranges: options.excluded_ranges.iter().map(ToString::to_string).collect(),
             excluded_inbound_ports: numbers(&options.open_ports),
         }),
-        capture_inbound: is_enrolled && needs_inbound && may_refuse,
+        capture_inbound: is_enrolled && !inbound_ports.is_empty() && may_refuse,
+        inbound_ports: inbound_ports.to_filter().into_iter().map(u32::from).collect(),
         probe_ports: probe_ports.map(|same| same[0].number.into()).collect(),
         plaintext_probe_ports: plaintext_probe_ports.map(|same| same[0].number.into()).collect(),
     }

@@ -1,7 +1,7 @@
 use super::assignments::NodeAssignments;
 use super::faults;
 use sealane_agent_model::index::{
-    ClusterIndex, INBOUND_PORT, NamespacePart, NodeProxyInstallation, OPEN_PORTS, PodInfo,
+    ClusterIndex, INBOUND_PORT, IndexedPolicy, NamespacePart, NodeProxyInstallation, OPEN_PORTS, PodInfo,
 };
 use sealane_core::labels::{IDENTITY_HEADER_PORTS, INJECTED_MESH, MESH_LABEL};
 use sealane_core::node_mode::{WAIT_CONTAINER, WORKER_ANNOTATION, WORKER_CONDITION};
@@ -152,5 +152,31 @@ fn capture_rules_and_callers_exclude_the_same_inbound_ports() {
         assert_eq!(settings.excluded_inbound_ports, expected, "capture rules: {annotation}");
         let direct = index.pods.iter().flat_map(|(key, pod)| index.excluded_inbound_ports(key, pod));
         assert_eq!(Vec::from_iter(direct.map(u32::from)), expected, "callers: {annotation}");
+    }
+}
+
+#[test]
+fn deny_and_authorizer_rules_capture_their_ports() {
+    let deny = |ports: Vec<u16>| json!({"rules": [{"deny": {"ports": ports}}]});
+    let authorizer = json!({"service": "opa", "port": 9191, "protocol": "GRPC"});
+    let asking = json!({"mode": "Audit", "rules": [{"http": {"ports": [81], "authorizer": authorizer}}]});
+    for (specs, expected) in [
+        (vec![json!({"rules": [{"http": {"ports": [80], "paths": ["/a"]}}]})], (false, vec![])),
+        (vec![deny(vec![80]), asking], (true, vec![80, 81])),
+        (vec![deny(vec![80]), json!({"mtls": "Permissive"})], (true, vec![80])),
+        (vec![deny(vec![80]), json!({"mtls": "Audit"})], (true, vec![])),
+        (vec![deny(vec![80]), json!({"rules": [{"deny": {"namespaces": ["guest"]}}]})], (true, vec![])),
+        (vec![deny((1..=33).collect())], (true, vec![])),
+    ] {
+        let mut index = index("node", &[("shop/cart", "n1", announced())]);
+        for (namespace, spec) in ["sealane-system", "shop"].into_iter().zip(&specs) {
+            let object = json!({"metadata": {"namespace": namespace, "name": "a"}, "spec": spec});
+            let (key, policy) =
+                IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
+            assert!(policy.errors.is_empty(), "{:?}", policy.errors);
+            index.policies.insert(key, policy);
+        }
+        let message = NodeAssignments::of(&index).nodes["n1"][0].message.clone();
+        assert_eq!((message.capture_inbound, message.inbound_ports), expected, "{specs:?}");
     }
 }

@@ -71,6 +71,9 @@ pub struct CaptureArgs {
     /// Also capture inbound connections, and redirect them to this port: that of the sidecar's --capture-inbound.
     #[arg(long, value_name = "PORT")]
     pub inbound_to_port: Option<NonZeroU16>,
+    /// Capture inbound connections only to these ports, instead of all.
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', requires = "inbound_to_port")]
+    pub capture_inbound_ports: Vec<NonZeroU16>,
     /// Do not capture inbound connections to this port. Repeat the option for several ports. The sidecar's own listening
     /// ports must be among them.
     #[arg(long = "exclude-inbound-port", value_name = "PORT", requires = "inbound_to_port")]
@@ -86,6 +89,7 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
     let api_server = args.api_server.as_deref().and_then(|host| host.parse().ok());
     let inbound = args.inbound_to_port.map(|port| InboundRules {
         port: port.get(),
+        only_ports: &args.capture_inbound_ports,
         excluded_ports: &args.excluded_inbound_ports,
         has_ipv6,
     });

@@ -29,6 +29,8 @@ pub struct WorkerRules {
     pub excluded_ports: Vec<NonZeroU16>,
     /// Whether plaintext inbound connections are captured.
     pub captures_inbound: bool,
+    /// The only ports on which they are captured; empty for all.
+    pub inbound_ports: Vec<NonZeroU16>,
     /// The application's ports that are not captured.
     pub excluded_inbound_ports: Vec<NonZeroU16>,
     /// The ports of the kubelet's probes. They are captured only while the application listens, so that a TCP probe can fail.
@@ -46,7 +48,12 @@ impl WorkerRules {
         let has_ipv6 = pod_has_ipv6();
         let own_ports = [SIDECAR_INBOUND_PORT, SIDECAR_ADMIN_PORT].into_iter().filter_map(NonZeroU16::new);
         let excluded_ports: Vec<_> = own_ports.chain(self.excluded_inbound_ports.iter().copied()).collect();
-        let inbound = InboundRules { port: INBOUND_CAPTURE_PORT, excluded_ports: &excluded_ports, has_ipv6 };
+        let inbound = InboundRules {
+            port: INBOUND_CAPTURE_PORT,
+            only_ports: &self.inbound_ports,
+            excluded_ports: &excluded_ports,
+            has_ipv6,
+        };
         let rules = CaptureRules {
             port: OUTBOUND_CAPTURE_PORT,
             user: self.worker_uid,

@@ -3,7 +3,7 @@
 //!
 //! - Outbound TCP to the captured ranges, or in a meshed pod to all but link-local addresses, is redirected to the sidecar,
 //!   except the sidecar's own traffic, pod-local traffic and exclusions.
-//! - If enabled, inbound TCP is redirected too, except pod-local traffic and excluded ports.
+//! - If enabled, inbound TCP to all or to some ports is redirected too, except pod-local traffic and excluded ports.
 //! - While the sidecar restarts, its ports have no listener, and the kernel would refuse connections at once. The first RST
 //!   to a caller is dropped, so that its kernel retransmits the SYN a second later. The second RST is delivered.
 
@@ -132,6 +132,8 @@ pub(super) struct AllOutbound {
 pub(super) struct InboundRules<'a> {
     /// The sidecar's inbound capture port.
     pub(super) port: u16,
+    /// The only ports that are captured; empty for all.
+    pub(super) only_ports: &'a [NonZeroU16],
     /// The ports that are not captured.
     pub(super) excluded_ports: &'a [NonZeroU16],
     /// Whether the pod has IPv6. A kernel without it may reject IPv6 rules.
@@ -298,7 +300,9 @@ impl InboundRules<'_> {
             ],
         ];
         rules.extend(self.excluded_ports.iter().map(|port| exclude_port(*port)));
-        for port in probe_ports {
+        for port in
+            probe_ports.iter().filter(|port| self.only_ports.is_empty() || self.only_ports.contains(port))
+        {
             // The expression ends the rule if no socket would get the packet.
             let key = NetlinkAttributes::default().number(1, SOCKET_TRANSPARENT).number(2, DATA_REGISTER);
             rules.push(
@@ -306,7 +310,10 @@ impl InboundRules<'_> {
             );
             rules.push(exclude_port(*port));
         }
-        rules.push(redirect(self.port));
+        rules.extend(
+            self.only_ports.iter().map(|port| [match_port(port.get()), redirect(self.port)].concat()),
+        );
+        rules.extend(self.only_ports.is_empty().then(|| redirect(self.port)));
         rules
     }
 }
@@ -558,7 +565,8 @@ mod tests {
     #[test]
     fn connections_to_sidecar_wait_while_it_restarts() {
         let ranges = ["10.96.0.0/12".parse::<Cidr>().unwrap()];
-        let inbound = Some(InboundRules { port: 15_006, excluded_ports: &[], has_ipv6: false });
+        let inbound =
+            Some(InboundRules { port: 15_006, only_ports: &[], excluded_ports: &[], has_ipv6: false });
         let messages =
             CaptureRules { inbound, peer_port: Some(15_008), ..rules(&ranges, &[], &[]) }.messages();
         let written: Vec<NetlinkAttributes> =
@@ -574,7 +582,7 @@ mod tests {
     fn inbound_connections_are_captured_for_all_addresses_that_the_pod_has() {
         let ranges = ["10.96.0.0/12".parse::<Cidr>().unwrap()];
         let families = |has_ipv6| {
-            let inbound = Some(InboundRules { port: 15_006, excluded_ports: &[], has_ipv6 });
+            let inbound = Some(InboundRules { port: 15_006, only_ports: &[], excluded_ports: &[], has_ipv6 });
             let messages = CaptureRules { inbound, ..rules(&ranges, &[], &[]) }.messages();
             messages.iter().map(|message| message.family).collect::<BTreeSet<u8>>()
         };
@@ -596,9 +604,20 @@ mod tests {
             redirect(15_006),
         ];
         assert_eq!(
-            InboundRules { port: 15_006, excluded_ports: &ports, has_ipv6: false }.rules(&[]),
+            InboundRules { port: 15_006, only_ports: &[], excluded_ports: &ports, has_ipv6: false }
+                .rules(&[]),
             expected
         );
+    }
+
+    #[test]
+    fn listed_inbound_ports_leave_other_ports_and_their_probes_alone() {
+        let [listed, probed] = [80, 90].map(|port| NonZeroU16::new(port).unwrap());
+        let inbound =
+            InboundRules { port: 15_006, only_ports: &[listed], excluded_ports: &[], has_ipv6: false };
+        let captured = [match_port(80), redirect(15_006)].concat();
+        assert_eq!(inbound.rules(&[listed])[3..], [exclude_port(listed), captured.clone()]);
+        assert_eq!(inbound.rules(&[probed])[2..], [captured]);
     }
 
     #[cfg(target_endian = "little")]

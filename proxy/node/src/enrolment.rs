@@ -148,7 +148,7 @@ impl Enrolment {
             if !error.is_empty() && error != last_error {
                 tracing::warn!(pod = name, error, "cannot serve a pod");
             }
-            let state = self.publish(&pod.uid, is_serving, is_terminating, error);
+            let state = self.publish(&pod, is_serving, is_terminating, error);
             if !is_serving && self.workers.is_empty() {
                 if unlisted_since.is_some() {
                     self.remove_rules(&name).await;
@@ -254,8 +254,6 @@ impl Enrolment {
     }
 
     fn wanted_rules(&self, pod: &EnrolledPod, settings: &WorkerSettings) -> Result<WorkerRules> {
-        let ports =
-            |list: &[u32]| list.iter().filter_map(|port| NonZeroU16::new((*port).try_into().ok()?)).collect();
         Ok(WorkerRules {
             worker_uid: worker_uid(&pod.uid),
             api_server: self.node.args.api_server.as_deref().and_then(|host| host.parse().ok()),
@@ -267,6 +265,7 @@ impl Enrolment {
                 .map_err(anyhow::Error::msg)?,
             excluded_ports: ports(&settings.excluded_ports),
             captures_inbound: pod.capture_inbound,
+            inbound_ports: ports(&pod.inbound_ports),
             excluded_inbound_ports: ports(&settings.excluded_inbound_ports),
             probe_ports: ports(&pod.probe_ports),
             is_bypassed: false,
@@ -332,17 +331,28 @@ impl Enrolment {
     }
 
     /// Tells the agent and the other supervisors about the pod.
-    fn publish(&self, uid: &str, is_serving: bool, is_terminating: bool, error: String) -> WorkerState {
+    fn publish(
+        &self,
+        pod: &EnrolledPod,
+        is_serving: bool,
+        is_terminating: bool,
+        error: String,
+    ) -> WorkerState {
         let rules = self.rules.as_ref().filter(|rules| !rules.is_bypassed);
         let has_worker =
             self.workers.iter().any(|worker| worker.is_active() && worker.phase() == WorkerPhase::Ready);
-        let captures_inbound = rules.is_some_and(|rules| rules.captures_inbound);
+        let captures_inbound = rules
+            .is_some_and(|rules| rules.captures_inbound && rules.inbound_ports == ports(&pod.inbound_ports));
         let state = WorkerState { is_ready: has_worker && rules.is_some(), captures_inbound, error };
         let share = |listeners| SharedListeners { listeners, is_serving: state.is_ready && !is_terminating };
         self.node.handover.share(self.sandbox.network.inode, self.listeners.clone().map(share));
-        self.node.set_state(uid, is_serving.then(|| state.clone()));
+        self.node.set_state(&pod.uid, is_serving.then(|| state.clone()));
         state
     }
+}
+
+fn ports(list: &[u32]) -> Vec<NonZeroU16> {
+    list.iter().filter_map(|port| NonZeroU16::new((*port).try_into().ok()?)).collect()
 }
 
 /// A log line without its timestamp. Each change of an error is a write to the API server.

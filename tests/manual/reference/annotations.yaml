@@ -179,6 +179,10 @@ sections:
         kind: annotation
         objects: Pod
         values: "`true`, `false`"
+      - name: inbound-capture-ports
+        kind: annotation
+        objects: Pod
+        values: ports, separated by commas
       - name: dry-run
         kind: annotation
         objects: Pod

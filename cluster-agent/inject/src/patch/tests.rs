@@ -1,6 +1,7 @@
 use super::*;
 use crate::reinvocation::reinvocation_patch;
 use crate::resources::SidecarResources;
+use sealane_agent_model::index::PortSet;
 
 fn settings() -> SidecarSettings {
     SidecarSettings {
@@ -90,7 +91,7 @@ fn mtls_policy_enables_inbound_capture_and_probe_rewrite() {
         open_ports: vec!["9090".parse().unwrap(), "9091".parse().unwrap()],
         ..inject_options()
     };
-    let inbound = InboundCapturePlan::of(&pod, &options.open_ports).unwrap();
+    let inbound = InboundCapturePlan::of(&pod, PortSet::All, &options.open_ports).unwrap();
     let capture = CapturePlan::Redirect(&ranges, Some(&inbound));
     let done = patched(&pod, &inject(&pod, &options, (capture, None), &settings()));
     assert_eq!(done["metadata"]["annotations"][INBOUND_CAPTURE], "true");
@@ -108,7 +109,7 @@ fn captured() -> Value {
     let pod = json!({"metadata": {}, "spec": {"containers": [
         {"name": "app", "readinessProbe": {"tcpSocket": {"port": 80}}, "livenessProbe": {"httpGet": {"port": 9090}}}]}});
     let options = InjectOptions { open_ports: vec!["9090".parse().unwrap()], ..inject_options() };
-    let inbound = InboundCapturePlan::of(&pod, &options.open_ports).unwrap();
+    let inbound = InboundCapturePlan::of(&pod, PortSet::All, &options.open_ports).unwrap();
     patched(
         &pod,
         &inject(&pod, &options, (CapturePlan::Redirect(&ranges, Some(&inbound)), None), &settings()),

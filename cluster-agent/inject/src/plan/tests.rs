@@ -1,5 +1,6 @@
 use super::*;
 use crate::resources::SidecarResources;
+use sealane_agent_model::index::{INBOUND_CAPTURE_PORTS, PolicyKey};
 use sealane_core::labels::{
     CAPTURE_CONTAINER, IDENTITY_HEADER_PORTS, INJECTED_MESH, MESH_LABEL, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
@@ -20,14 +21,18 @@ fn review(pod: Value) -> PodReview {
         pod,
         removal: Vec::new(),
         ranges: vec!["10.96.0.0/12".parse().unwrap()],
-        policy: None,
+        required_capture: None,
         settings: settings("east"),
     }
 }
 
 fn strict(pod: Value) -> PodReview {
+    capturing(pod, PortSet::All)
+}
+
+fn capturing(pod: Value, ports: PortSet) -> PodReview {
     let policy = PolicyKey { namespace: Namespace::parse("shop").unwrap(), name: "all".to_owned() };
-    PodReview { policy: Some(policy), ..review(pod) }
+    PodReview { required_capture: Some(CaptureRequirement { policy, ports }), ..review(pod) }
 }
 
 fn app(container: Value) -> Value {
@@ -277,4 +282,23 @@ fn workload_api_is_served_only_in_an_empty_dir() {
         pod["metadata"]["annotations"][STATUS_ANNOTATION].to_string().contains("no emptyDir volume"),
         "{pod}"
     );
+}
+
+#[test]
+fn rules_capture_only_their_ports_and_the_probes_of_these() {
+    let get = |port: u16| json!({"httpGet": {"port": port}});
+    let container = json!({"name": "app", "livenessProbe": get(80), "readinessProbe": get(90), "lifecycle": {"preStop": get(90)}});
+    let original = app(container);
+    let pod =
+        admitted(&capturing(original.clone(), PortSet::from_filter([80, 81])), &InjectionVerdict::Requested);
+    assert_eq!(pod["metadata"]["annotations"][INBOUND_CAPTURE_PORTS], "80,81");
+    for name in [CAPTURE_CONTAINER, PROXY_CONTAINER] {
+        let args = patch::init_container(&pod, name).unwrap()["args"].as_array().unwrap();
+        assert!(args.contains(&json!("--capture-inbound-ports=80,81")), "{args:?}");
+    }
+    let probes = ["livenessProbe", "readinessProbe"]
+        .map(|probe| &pod["spec"]["containers"][0][probe]["httpGet"]["port"]);
+    assert_eq!(json!(probes), json!([15021, 90]));
+    assert_eq!(crate::reinvocation::reinvocation_patch(&pod), (Vec::new(), None));
+    assert_eq!(review(pod).without_sidecar().unwrap().pod["metadata"], original["metadata"]);
 }

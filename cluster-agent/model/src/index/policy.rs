@@ -145,7 +145,7 @@ impl ClusterIndex {
         self.selecting(namespace, pod.map(|pod| &pod.labels))
     }
 
-    fn selecting(
+    pub(super) fn selecting(
         &self,
         namespace: &Namespace,
         labels: Option<&PodLabels>,
