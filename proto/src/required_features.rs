@@ -6,7 +6,7 @@
 //! Invariant: a proxy that lacks a feature of an enforced policy admits no caller to the policy's pods.
 
 use crate::agent::v1::proxy_item::Kind;
-use crate::agent::v1::{AccessMode, AccessPolicy, AccessRule, ProxyDelta};
+use crate::agent::v1::{AccessMode, AccessPolicy, AccessRule, Mtls, ProxyDelta};
 use crate::federation::v1::Hello;
 use crate::hello::{
     FEATURE_ACCESS_POLICIES, FEATURE_AUTHORIZERS, FEATURE_DENY_RULES, FEATURE_REQUEST_POLICIES,
@@ -22,6 +22,9 @@ pub const SUPPORTED: [&str; 5] = [
     FEATURE_TOKEN_RULES,
     FEATURE_AUTHORIZERS,
 ];
+
+/// The features of the rules that turn on inbound capture, so that they apply to plaintext callers too.
+pub const WITH_CAPTURE: [&str; 3] = [FEATURE_DENY_RULES, FEATURE_TOKEN_RULES, FEATURE_AUTHORIZERS];
 
 /// The features that these rules require.
 #[must_use]
@@ -56,6 +59,16 @@ pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
 /// The features that the enforced policies of a delta require.
 #[must_use]
 pub fn of_delta(delta: &ProxyDelta) -> BTreeSet<&str> {
+    policy_lists(delta).flat_map(|policies| of_enforced(policies)).collect()
+}
+
+/// Whether a policy of a delta has a deny rule, in either mode.
+#[must_use]
+pub fn has_deny_rules(delta: &ProxyDelta) -> bool {
+    policy_lists(delta).flatten().flat_map(|policy| &policy.rules).any(|rule| rule.deny.is_some())
+}
+
+fn policy_lists(delta: &ProxyDelta) -> impl Iterator<Item = &Vec<AccessPolicy>> {
     let of_services = delta.upserts.iter().filter_map(|item| match &item.kind {
         Some(Kind::Inbound(inbound)) => Some(&inbound.access),
         _ => None,
@@ -65,11 +78,19 @@ pub fn of_delta(delta: &ProxyDelta) -> BTreeSet<&str> {
         delta.own_access.as_ref().map(|own| &own.policies),
         delta.unlisted_access.as_ref().map(|unlisted| &unlisted.policies),
     ];
-    of_services.chain(of_pods.into_iter().flatten()).flat_map(|policies| of_enforced(policies)).collect()
+    of_services.chain(of_pods.into_iter().flatten())
 }
 
 /// Rewrites a delta for the proxy with this hello. Where it lacks a required feature, it gets policies that deny every caller.
 pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
+    let own = delta.own_access.as_ref().map(|own| of_enforced(&own.policies)).unwrap_or_default();
+    if WITH_CAPTURE.into_iter().any(|feature| own.contains(feature) && !has_feature(proxy, feature)) {
+        // A policy without rules does not apply to plaintext callers.
+        delta.set_mtls(Mtls::Strict);
+    }
+    if !has_feature(proxy, FEATURE_DENY_RULES) {
+        remove_audited_denies(delta);
+    }
     for item in &mut delta.upserts {
         if let Some(Kind::Inbound(inbound)) = &mut item.kind
             && deny_all_if_unsupported(&mut inbound.access, proxy)
@@ -85,6 +106,46 @@ pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
     ];
     for policies in of_pods.into_iter().flatten() {
         deny_all_if_unsupported(policies, proxy);
+    }
+}
+
+/// A proxy without deny rules would read an audited deny as an allow rule, and report all other callers.
+fn remove_audited_denies(delta: &mut ProxyDelta) {
+    for item in &mut delta.upserts {
+        if let Some(Kind::Inbound(inbound)) = &mut item.kind {
+            let targets = inbound.ports.iter_mut().flat_map(|port| &mut port.targets);
+            remove_audited_denies_from(&mut inbound.access, targets.map(|target| &mut target.access));
+        }
+    }
+    if let Some(unlisted) = &mut delta.unlisted_access {
+        remove_audited_denies_from(
+            &mut unlisted.policies,
+            unlisted.pods.iter_mut().map(|pod| &mut pod.access),
+        );
+    }
+    let own = delta.own_access.iter_mut().map(|own| &mut own.policies);
+    for policies in own.chain(delta.mesh.iter_mut().map(|mesh| &mut mesh.access)) {
+        remove_audited_denies_from(policies, std::iter::empty());
+    }
+}
+
+/// Also removes the policies that have no other rule, and renumbers `references`, which are indexes into `policies`.
+fn remove_audited_denies_from<'a>(
+    policies: &mut Vec<AccessPolicy>,
+    references: impl Iterator<Item = &'a mut Vec<u32>>,
+) {
+    let (mut new_indexes, mut kept) = (Vec::new(), 0);
+    policies.retain_mut(|policy| {
+        let is_unchanged = is_enforced(policy) || policy.rules.is_empty();
+        policy.rules.retain(|rule| is_unchanged || rule.deny.is_none());
+        let is_kept = is_unchanged || !policy.rules.is_empty();
+        new_indexes.push(is_kept.then_some(kept));
+        kept += u32::from(is_kept);
+        is_kept
+    });
+    for indexes in references {
+        *indexes =
+            indexes.iter().filter_map(|index| *new_indexes.get(usize::try_from(*index).ok()?)?).collect();
     }
 }
 
@@ -115,7 +176,9 @@ fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::v1::{Inbound, MeshConfig, OwnAccess, ProxyItem, UnlistedAccess};
+    use crate::agent::v1::{
+        Inbound, InboundPort, InboundTarget, MeshConfig, OwnAccess, ProxyItem, UnlistedAccess,
+    };
     use AccessMode::{Audit, Enforce};
 
     fn texts(texts: &[&str]) -> Vec<String> {
@@ -137,6 +200,46 @@ mod tests {
             unlisted_access: Some(UnlistedAccess { policies: policies.to_vec(), pods: Vec::new() }),
             ..ProxyDelta::default()
         }
+    }
+
+    fn deny() -> AccessRule {
+        AccessRule { deny: Some(Default::default()), ..AccessRule::default() }
+    }
+
+    fn downgraded(mut delta: ProxyDelta, supported: usize) -> ProxyDelta {
+        downgrade(&mut delta, &Hello { features: texts(&SUPPORTED[..supported]), ..Hello::default() });
+        delta
+    }
+
+    #[test]
+    fn released_proxies_also_refuse_plaintext_under_a_deny_a_token_or_an_authorizer() {
+        let token = AccessRule { token: Some(Default::default()), ..AccessRule::default() };
+        let authorizer = AccessRule { authorizer: Some(Default::default()), ..AccessRule::default() };
+        let with = |rules| AccessPolicy { rules, ..policy(Enforce, &[], &[]) };
+        let closed = ProxyDelta { mtls: Mtls::Strict.into(), ..delta(&[with(vec![]), with(vec![])], &[]) };
+        for rule in [deny(), token, authorizer] {
+            let sent = delta(&[with(vec![rule]), with(vec![AccessRule::default()])], &["east"]);
+            for supported in 0..=2 {
+                assert_eq!(downgraded(sent.clone(), supported), closed);
+            }
+            assert_eq!(downgraded(sent.clone(), SUPPORTED.len()), sent);
+        }
+    }
+
+    #[test]
+    fn released_proxies_get_no_audited_deny() {
+        let audit = |rules| AccessPolicy { rules, ..policy(Audit, &[], &[]) };
+        let with_target = |policies: &[AccessPolicy], access: Vec<u32>| {
+            let mut delta = delta(policies, &["east"]);
+            let Some(Kind::Inbound(inbound)) = &mut delta.upserts[0].kind else { panic!("no export") };
+            let targets = vec![InboundTarget { access, ..InboundTarget::default() }];
+            inbound.ports.push(InboundPort { targets, ..InboundPort::default() });
+            delta
+        };
+        let (allow, enforced) = (AccessRule::default, || policy(Enforce, &[], &[]));
+        let sent = with_target(&[audit(vec![deny()]), audit(vec![deny(), allow()]), enforced()], vec![0, 2]);
+        assert_eq!(downgraded(sent.clone(), 2), with_target(&[audit(vec![allow()]), enforced()], vec![1]));
+        assert_eq!(downgraded(sent.clone(), SUPPORTED.len()), sent);
     }
 
     #[test]

@@ -2,9 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{
-    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPod, LocalPodSpec, inspect,
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPod, LocalPodSpec, http, inspect, manifests,
+    wait,
 };
 use sealane_lab::fixtures::http_mesh::{self as fixture, Connection};
+use sealane_lab::grpc::EchoServer;
 use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{WAIT_TIMEOUT, in_lab_alone, skip};
 use std::collections::BTreeSet;
@@ -12,6 +14,8 @@ use std::time::Instant;
 
 /// The minimum number of requests on each connection.
 const MIN_REQUESTS: u64 = 50;
+/// How many requests in a row must be refused.
+const REFUSED_REQUESTS: usize = 4;
 
 #[test]
 fn meshed_pods_work_with_released_proxies() {
@@ -27,8 +31,9 @@ pub(crate) fn check_proxies_of(releases: &[(ReleaseChoice, &str, u8, usize)]) {
     in_lab_alone(async |lab| {
         let federation = LocalFederation::of(lab, 1).await?;
         let mut east = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
-        fixture::start_caller(lab, &mut east, &Vec::from_iter(releases.iter().map(|(_, name, ..)| *name)))
-            .await?;
+        let services =
+            Vec::from_iter(releases.iter().flat_map(|(_, name, ..)| [(*name).to_owned(), unproxied(name)]));
+        fixture::start_caller(lab, &mut east, &Vec::from_iter(services.iter().map(String::as_str))).await?;
         let pod = fixture::server_pod(lab, &east, "meshed", 1).meshed();
         let _meshed = fixture::start_echo_pod(&mut east, "meshed", pod).await?;
         fixture::export(&east, "meshed")?;
@@ -45,6 +50,7 @@ pub(crate) fn check_proxies_of(releases: &[(ReleaseChoice, &str, u8, usize)]) {
                 servers.push(fixture::start_echo_pod(&mut site, name, pod).await?);
             }
             fixture::export(&site, name)?;
+            servers.push(export_unproxied_pod(lab, &site, &unproxied(name))?);
             let checked = check_balancing(east.pod("caller")?, name, min_pods).await;
             checked.with_context(|| format!("through the {name} release"))?;
             let caller = LocalPodSpec::client("caller", "caller", lab.address(block, 110), 15_008);
@@ -54,6 +60,8 @@ pub(crate) fn check_proxies_of(releases: &[(ReleaseChoice, &str, u8, usize)]) {
             for mut connection in Connection::open_both(address).await? {
                 ensure!(connection.request().await? == "meshed-1", "another pod answered the {name} release");
             }
+            let checked = check_deny(&site, east.pod("caller")?, name).await;
+            checked.with_context(|| format!("a deny in the {name} release"))?;
         }
         Ok(())
     });
@@ -80,4 +88,45 @@ async fn check_balancing(caller: &LocalPod, service: &str, min_pods: usize) -> R
         }
     }
     fixture::check_requests_counted(caller, before + 2 * MIN_REQUESTS).await
+}
+
+/// The name of a release's second service. Its pod has no sidecar, so the gateway enforces its policies.
+fn unproxied(release: &str) -> String {
+    format!("{release}-unproxied")
+}
+
+fn export_unproxied_pod(lab: &LocalLab, site: &LabCluster, name: &str) -> Result<EchoServer> {
+    let (cluster, address) = (site.name(), lab.address(site.spec().block, 103));
+    let server = EchoServer::start((address, fixture::APP_PORT).into(), name)?;
+    site.apply("unproxied.pod", &manifests::pod(cluster, "shop", name, name, address, None))?;
+    site.apply(
+        "unproxied.slice",
+        &manifests::slice(cluster, "shop", name, name, address, fixture::APP_PORT),
+    )?;
+    fixture::export(site, name)?;
+    Ok(server)
+}
+
+/// Denies the caller's cluster. A proxy that ignored the field `deny` would read the rule as one that allows this cluster.
+async fn check_deny(site: &LabCluster, caller: &LocalPod, service: &str) -> Result<()> {
+    let addresses = [
+        fixture::wait_until_callable(caller, service).await?,
+        fixture::wait_until_callable(caller, &unproxied(service)).await?,
+    ];
+    let policy = |name: &str, rule: &str| {
+        let header = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy";
+        format!("{header}\nmetadata: {{name: {name}, namespace: shop}}\nspec: {{rules: [{rule}]}}\n")
+    };
+    // The second policy would also admit the caller if the agent only left the deny out.
+    let policies = [policy("deny", "{deny: {clusters: [east]}}"), policy("allow", "{clusters: [east]}")];
+    site.apply("shop.deny.policy", &policies.join("---\n"))?;
+    wait::until_true("the denied caller is refused", WAIT_TIMEOUT, async || {
+        for address in addresses.repeat(REFUSED_REQUESTS) {
+            let is_admitted = http::get(address, "/").await.is_ok_and(|response| response.status == 200);
+            ensure!(!is_admitted, "a request to {address} was admitted");
+        }
+        Ok(true)
+    })
+    .await
+    .map(drop)
 }
