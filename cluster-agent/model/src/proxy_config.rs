@@ -19,7 +19,7 @@ pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentPr
 pub use pod_access::SentPodAccess;
 pub use sent_rules::SentRules;
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
-pub use status::{OutdatedProxies, ProxyStatus};
+pub use status::{OutdatedProxies, ProxyStatus, RuleVersion};
 
 use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster};
 use crate::foreign::{ForeignConfig, ForeignImport};

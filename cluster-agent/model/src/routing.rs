@@ -13,7 +13,7 @@ mod reason;
 mod status;
 mod wire;
 
-pub use compat::{downgrade_traffic_policies, supports_traffic_policy_v2, traffic_policy_v2_fields};
+pub use compat::{downgrade_traffic_policies, traffic_policy_v2_fields};
 pub use coverage::ENFORCED_CONDITION;
 pub use federated::{FEDERATED_CONDITION, ObjectsTooLarge};
 pub use inspect::ReceivedStatus;

@@ -8,6 +8,7 @@ use sealane_agent_model::routing::{ProxyNames, RouteStatuses, RouteSupport};
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::route_coverage::ImporterCoverage;
+use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
 use sealane_runtime::watch_ext::next_change;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -100,7 +101,7 @@ impl RouteStatusBuilder {
             are_servers_outdated,
             is_removed,
             without_routes: names(|proxy| proxy.is_outdated),
-            without_traffic_policy_v2: names(|proxy| proxy.lacks_traffic_policy_v2),
+            without_traffic_policy_v2: names(|proxy| proxy.lacks(FEATURE_TRAFFIC_POLICY_V2)),
             importers: self
                 .importers
                 .borrow_and_update()

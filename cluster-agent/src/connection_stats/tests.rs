@@ -28,7 +28,7 @@ fn proxy(pod: &str, sent: u64, applied: u64) -> ProxyStatus {
         uncaptured: None,
         bypassed: None,
         is_outdated: false,
-        lacks_traffic_policy_v2: false,
+        missing_features: Vec::new(),
         is_worker: false,
         judged: Vec::new(),
     }

@@ -17,7 +17,7 @@ use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SentPodAccess, SharedProxyConfig, WorkloadOrigins, authz,
 };
-use sealane_agent_model::routing::{downgrade_traffic_policies, supports_traffic_policy_v2};
+use sealane_agent_model::routing::downgrade_traffic_policies;
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
@@ -184,7 +184,7 @@ impl Config for ConfigService {
                 uncaptured: None,
                 bypassed: None,
                 is_outdated: !hello::has_feature(&proxy.hello, hello::FEATURE_REQUEST_POLICIES),
-                lacks_traffic_policy_v2: !supports_traffic_policy_v2(&proxy.hello),
+                missing_features: ProxyStatus::features_missing_from(&proxy.hello),
                 is_worker: hello::has_feature(&proxy.hello, hello::FEATURE_NODE_WORKER),
                 judged: Vec::new(),
             },
@@ -587,6 +587,7 @@ impl ConfigService {
             hello::FEATURE_LOCAL_CALLS,
             hello::FEATURE_ROUTES,
             hello::FEATURE_REQUESTS,
+            hello::FEATURE_DENY_RULES,
         ];
         hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {

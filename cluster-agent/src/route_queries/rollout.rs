@@ -9,6 +9,7 @@ use sealane_api::agent_routes::{
 };
 use sealane_api::routes::{LaggingProxies, RolloutState};
 use sealane_core::time::Revision;
+use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
 use sealane_route::compile::{ParentStatus, RouteCondition};
 use sealane_route::object::{ObjectKey, ParentRef, RoutingObject, TargetKind};
 use sealane_trust::sha256;
@@ -94,7 +95,7 @@ fn check_object(
         if proxy.routes.is_unsupported {
             return Some("its version does not support routes: upgrade it".to_owned());
         }
-        if let Some(field) = v2_field.filter(|_| proxy.status.lacks_traffic_policy_v2) {
+        if let Some(field) = v2_field.filter(|_| proxy.status.lacks(FEATURE_TRAFFIC_POLICY_V2)) {
             return Some(format!("its version does not support {field}: upgrade it"));
         }
         let has_it = proxy.routes.applied.as_ref().is_some_and(|tables| {

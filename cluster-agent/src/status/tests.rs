@@ -28,7 +28,7 @@ fn proxy() -> ProxyStatus {
         uncaptured: Some("it runs without --capture-inbound".to_owned()),
         bypassed: Some("the network leads them elsewhere".to_owned()),
         is_outdated: false,
-        lacks_traffic_policy_v2: false,
+        missing_features: Vec::new(),
         is_worker: false,
         judged: vec![],
     }

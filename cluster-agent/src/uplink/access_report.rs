@@ -101,7 +101,7 @@ struct RecentDenials {
     pods: BTreeMap<String, DeniedCallerMap>,
     /// Calls from pods without a proxy that gateways refused: one line per caller, by import.
     gateway_refusals: BTreeMap<ServiceKey, BTreeSet<String>>,
-    /// The proxies that deny every caller where a rule with methods or paths is enforced.
+    /// The proxies that deny every caller where a rule that they do not support is enforced.
     outdated: OutdatedProxies,
 }
 
@@ -177,7 +177,7 @@ struct ServiceAccessSummary<'a> {
     /// The AccessPolicies that apply to any of the service's endpoints, by `namespace/name`.
     applying: BTreeMap<String, &'a IndexedPolicy>,
     callers: DeniedCallerMap,
-    /// The pods with an enforced rule with methods or paths, whose proxy is too old for it.
+    /// The pods with an enforced rule whose proxy is too old for it.
     outdated: BTreeSet<String>,
 }
 
@@ -190,11 +190,11 @@ impl<'a> ServiceAccessSummary<'a> {
             let namespace = pod.map_or(&service.namespace, |pod| &pod.namespace);
             let facts = pod.and_then(|pod| index.pods.get(pod));
             let has_sidecar = backend.endpoint.inbound_port.is_some();
-            let outdated_pod = pod.filter(|pod| calls.outdated.serve(pod, has_sidecar));
             for (key, policy) in index.policies_of(namespace, facts) {
                 applying.insert(key, policy);
                 let is_enforced = policy.mode() == Some(PolicyMode::Enforce);
-                let refusing = outdated_pod.filter(|_| is_enforced && policy.has_http_rules());
+                let refusing =
+                    pod.filter(|pod| is_enforced && calls.outdated.cannot_enforce(policy, pod, has_sidecar));
                 outdated.extend(refusing.map(ToString::to_string));
             }
             if calls.pods.is_empty() {
@@ -231,7 +231,7 @@ impl<'a> ServiceAccessSummary<'a> {
             let pods: TruncatedList = self.outdated.iter().collect();
             line.insert(
                 0,
-                format!("refused every caller: the proxies of {pods} are too old for methods and paths"),
+                format!("refused every caller: the proxies of {pods} are too old for their policies"),
             );
         }
         line

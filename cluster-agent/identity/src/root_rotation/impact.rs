@@ -140,7 +140,7 @@ mod tests {
             uncaptured: None,
             bypassed: None,
             is_outdated: false,
-            lacks_traffic_policy_v2: false,
+            missing_features: Vec::new(),
             is_worker: false,
             judged: Vec::new(),
         }

@@ -1,9 +1,13 @@
 //! The status of one connected proxy.
 
 use super::authz::DeniedCalls;
+use crate::index::IndexedPolicy;
 use sealane_core::name::PodKey;
+use sealane_proto::federation::v1::Hello;
+use sealane_proto::hello::{FEATURE_TRAFFIC_POLICY_V2, has_feature};
+use sealane_proto::required_features;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// A connected proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -40,9 +44,9 @@ pub struct ProxyStatus {
     /// Whether the proxy is too old for routes, TrafficPolicies, and access rules with methods or paths.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
-    /// Whether the proxy is too old for the TrafficPolicy fields `failoverOnErrors` and `affinity.sessionCookie`.
+    /// Which of the later features of AccessPolicies and TrafficPolicies the proxy lacks.
     #[serde(skip)]
-    pub lacks_traffic_policy_v2: bool,
+    pub missing_features: Vec<&'static str>,
     /// Whether the proxy is a worker of the node proxy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_worker: bool,
@@ -52,6 +56,26 @@ pub struct ProxyStatus {
 }
 
 impl ProxyStatus {
+    /// The value of `missing_features` for a proxy with this hello.
+    #[must_use]
+    pub fn features_missing_from(hello: &Hello) -> Vec<&'static str> {
+        let all = required_features::WITH_CAPTURE.into_iter().chain([FEATURE_TRAFFIC_POLICY_V2]);
+        all.filter(|feature| !has_feature(hello, feature)).collect()
+    }
+
+    /// Whether `missing_features` has this feature.
+    #[must_use]
+    pub fn lacks(&self, feature: &str) -> bool {
+        self.missing_features.contains(&feature)
+    }
+
+    /// The oldest kind of access rule that the proxy does not support.
+    #[must_use]
+    pub fn unsupported_rules(&self) -> Option<RuleVersion> {
+        let lacks_end_user = required_features::WITH_CAPTURE.into_iter().any(|feature| self.lacks(feature));
+        self.is_outdated.then_some(RuleVersion::Http).or(lacks_end_user.then_some(RuleVersion::EndUser))
+    }
+
     /// The display name: the pod, or else the identity (which may be shared) and the address.
     #[must_use]
     pub fn name(&self) -> String {
@@ -73,33 +97,55 @@ impl ProxyStatus {
     }
 }
 
-/// The connected proxies that are too old for rules with methods or paths.
+/// The extensions of access rules, oldest first. A proxy that lacks one also lacks the later ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuleVersion {
+    /// Methods and paths.
+    Http,
+    /// Deny, token and authorizer.
+    EndUser,
+}
+
+impl RuleVersion {
+    /// The latest extension that a policy uses.
+    #[must_use]
+    pub fn of(policy: &IndexedPolicy) -> Option<Self> {
+        let mut rules = policy.access.iter().flat_map(|access| &access.rules);
+        let is_end_user = rules.any(|rule| rule.is_deny() || rule.checks_credentials());
+        is_end_user.then_some(RuleVersion::EndUser).or(policy.has_http_rules().then_some(RuleVersion::Http))
+    }
+}
+
+/// The connected proxies that are too old for some access rules, each with the oldest extension that it lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OutdatedProxies {
-    /// The pods of such sidecars, as `namespace/name`.
-    pub pods: BTreeSet<String>,
-    /// Whether a gateway is among them.
-    pub has_gateway: bool,
+    /// The sidecars, by their pod's `namespace/name`.
+    pub pods: BTreeMap<String, RuleVersion>,
+    /// The oldest gateway.
+    pub gateway: Option<RuleVersion>,
 }
 
 impl OutdatedProxies {
     /// Finds them among `proxies`.
     pub fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> Self {
         let mut outdated = OutdatedProxies::default();
-        for proxy in proxies.filter(|proxy| proxy.is_outdated) {
-            outdated.pods.extend(proxy.pod.clone());
-            outdated.has_gateway |= proxy.role == "gateway";
+        for (proxy, missing) in proxies.filter_map(|proxy| Some((proxy, proxy.unsupported_rules()?))) {
+            outdated.pods.extend(proxy.pod.clone().map(|pod| (pod, missing)));
+            if proxy.role == "gateway" {
+                outdated.gateway = outdated.gateway.into_iter().chain([missing]).min();
+            }
         }
         outdated
     }
 
-    /// Whether one of them enforces the policies of a pod: its sidecar, or a gateway if it has none.
+    /// Whether a pod's proxy is too old for a policy: its sidecar, or a gateway if it has none.
     #[must_use]
-    pub fn serve(&self, pod: &PodKey, has_sidecar: bool) -> bool {
-        if has_sidecar {
-            !self.pods.is_empty() && self.pods.contains(&pod.to_string())
-        } else {
-            self.has_gateway
-        }
+    pub fn cannot_enforce(&self, policy: &IndexedPolicy, pod: &PodKey, has_sidecar: bool) -> bool {
+        let missing = match has_sidecar {
+            true if self.pods.is_empty() => None,
+            true => self.pods.get(&pod.to_string()).copied(),
+            false => self.gateway,
+        };
+        missing.is_some() && missing <= RuleVersion::of(policy)
     }
 }

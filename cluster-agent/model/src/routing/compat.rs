@@ -9,8 +9,7 @@ use sealane_route::object::{ObjectContent, RoutingObject};
 use serde_json::Value;
 
 /// Whether the proxy with this hello supports both fields.
-#[must_use]
-pub fn supports_traffic_policy_v2(proxy: &Hello) -> bool {
+fn supports_traffic_policy_v2(proxy: &Hello) -> bool {
     has_feature(proxy, FEATURE_TRAFFIC_POLICY_V2)
 }
 

@@ -120,7 +120,7 @@ mod tests {
             uncaptured: uncaptured.map(str::to_owned),
             bypassed: None,
             is_outdated: false,
-            lacks_traffic_policy_v2: false,
+            missing_features: Vec::new(),
             is_worker: false,
             judged: vec![],
         }

@@ -51,7 +51,7 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<DeniedCalls>) -> Pro
         uncaptured: None,
         bypassed: None,
         is_outdated: false,
-        lacks_traffic_policy_v2: false,
+        missing_features: Vec::new(),
         is_worker: false,
     }
 }
@@ -183,7 +183,7 @@ fn http_rules_add_outdated_proxies_and_broader_rules() {
         proxy("sidecar", Some("shop/a"), vec![denied_calls(Some("shop/cart"), WEB, "shop/cart", false)]);
     let proxies = [sidecar, proxy("gateway", None, vec![])].map(|p| ProxyStatus { is_outdated: true, ..p });
     let expected = [
-        "refused every caller: the proxies of shop/a are too old for methods and paths",
+        "refused every caller: the proxies of shop/a are too old for their policies",
         &format!("refused calls of {WEB}: no rule of shop/cart allowed them"),
         "these AccessPolicies apply: shop/cart",
         "spec.rules[0] of shop/cart does not limit callers that also match spec.rules[1] of shop/cart",

@@ -3,8 +3,10 @@
 //! Call counts are omitted and times are rounded, so a caller that calls constantly causes only one ConfigMap write per
 //! [`TIME_ROUNDING_PERIOD_MS`].
 
-use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
+use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus, RuleVersion};
 use sealane_core::time::Millis;
+use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
+use sealane_proto::required_features;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +34,9 @@ struct ReplicaReport {
     /// The proxies that are too old only for some fields of a TrafficPolicy, in the same form.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     without_traffic_policy_v2: Vec<Option<String>>,
+    /// The proxies that support methods and paths, but no deny, token or authorizer, in the same form.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    without_end_user_rules: Vec<Option<String>>,
 }
 
 /// A caller as a proxy reports it. Denied callers sort first, so that they survive truncation.
@@ -55,20 +60,25 @@ fn rounded(ms: u64) -> u64 {
 /// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
     let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
-    let (mut outdated, mut without_v2) = (BTreeSet::new(), BTreeSet::new());
+    let (mut outdated, mut without_v2, mut without_end_user) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for proxy in proxies {
         let can_be_listed = proxy.pod.is_some() || proxy.role == "gateway";
         if can_be_listed && proxy.is_outdated {
             outdated.insert(proxy.pod.clone());
-        } else if can_be_listed && proxy.lacks_traffic_policy_v2 {
+        } else if can_be_listed && proxy.lacks(FEATURE_TRAFFIC_POLICY_V2) {
             without_v2.insert(proxy.pod.clone());
+        }
+        if can_be_listed && proxy.unsupported_rules() == Some(RuleVersion::EndUser) {
+            without_end_user.insert(proxy.pod.clone());
         }
         calls.extend(proxy.judged.iter().map(|denied| ReportedCall::of(proxy, denied)));
         if proxy.uncaptured.is_some() {
             uncaptured.extend(proxy.pod.clone());
         }
     }
-    if calls.is_empty() && uncaptured.is_empty() && outdated.is_empty() && without_v2.is_empty() {
+    let too_old = [outdated, without_v2, without_end_user];
+    if calls.is_empty() && uncaptured.is_empty() && too_old.iter().all(BTreeSet::is_empty) {
         return String::new();
     }
     let mut bytes_left = MAX_CALLS_BYTES;
@@ -81,9 +91,15 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     };
     let calls = calls.into_iter().take_while(fits).collect();
     let uncaptured = uncaptured.into_iter().take(MAX_UNCAPTURED_PODS).collect();
-    let [outdated, without_traffic_policy_v2] = [outdated, without_v2].map(truncate_outdated);
-    let report =
-        ReplicaReport { at_ms: rounded(now.0), calls, uncaptured, outdated, without_traffic_policy_v2 };
+    let [outdated, without_traffic_policy_v2, without_end_user_rules] = too_old.map(truncate_outdated);
+    let report = ReplicaReport {
+        at_ms: rounded(now.0),
+        calls,
+        uncaptured,
+        outdated,
+        without_traffic_policy_v2,
+        without_end_user_rules,
+    };
     // Serialization cannot fail, because the report holds only strings and numbers.
     serde_json::to_string(&report).unwrap_or_default()
 }
@@ -116,11 +132,16 @@ pub(super) fn read(
                 let outdated =
                     |pod: Option<String>| ProxyStatus { is_outdated: true, ..proxy(pod.is_none(), pod) };
                 proxies.extend(report.outdated.into_iter().map(outdated));
-                let without_v2 = |pod: Option<String>| ProxyStatus {
-                    lacks_traffic_policy_v2: true,
-                    ..proxy(pod.is_none(), pod)
-                };
-                proxies.extend(report.without_traffic_policy_v2.into_iter().map(without_v2));
+                for (pods, features) in [
+                    (report.without_traffic_policy_v2, &[FEATURE_TRAFFIC_POLICY_V2][..]),
+                    (report.without_end_user_rules, &required_features::WITH_CAPTURE[..]),
+                ] {
+                    let lacking = |pod: Option<String>| ProxyStatus {
+                        missing_features: features.to_vec(),
+                        ..proxy(pod.is_none(), pod)
+                    };
+                    proxies.extend(pods.into_iter().map(lacking));
+                }
             }
             Err(error) => {
                 parse_error = Some(format!("cannot parse the report of the replica {replica}: {error}"))
@@ -167,7 +188,7 @@ fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
         uncaptured: None,
         bypassed: None,
         is_outdated: false,
-        lacks_traffic_policy_v2: false,
+        missing_features: Vec::new(),
         is_worker: false,
         judged: Vec::new(),
     }
@@ -211,9 +232,18 @@ pub(super) mod tests {
         let called = sidecar(vec![denied_calls("b", true, 1, TIME_ROUNDING_PERIOD_MS)]);
         let uncaptured = ProxyStatus { uncaptured: Some(String::new()), ..sidecar(vec![]) };
         let outdated = |proxy| ProxyStatus { is_outdated: true, ..proxy };
-        let without_v2 = ProxyStatus { lacks_traffic_policy_v2: true, ..sidecar(vec![]) };
-        let all =
-            [gateway, called, uncaptured, outdated(proxy(true, None)), outdated(sidecar(vec![])), without_v2];
+        let without_v2 = ProxyStatus { missing_features: vec![FEATURE_TRAFFIC_POLICY_V2], ..sidecar(vec![]) };
+        let without_deny =
+            ProxyStatus { missing_features: required_features::WITH_CAPTURE.into(), ..sidecar(vec![]) };
+        let all = [
+            gateway,
+            called,
+            uncaptured,
+            outdated(proxy(true, None)),
+            outdated(sidecar(vec![])),
+            without_v2,
+            without_deny,
+        ];
         let text = write(all.iter(), NOW);
         assert_eq!(read_reports(text.clone(), "agent-0", NOW), all);
         assert!(read_reports(text.clone(), "agent-1", NOW).is_empty(), "it knows its own");

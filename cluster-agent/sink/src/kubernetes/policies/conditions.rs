@@ -2,10 +2,13 @@
 
 use sealane_agent_model::desired::{ConditionDraft, shorten};
 use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_agent_model::index::{ClusterIndex, IndexedPolicy, OPEN_PORTS, PolicyKey, SidecarBypass};
+use sealane_agent_model::index::{
+    ClusterIndex, IndexedPolicy, OPEN_PORTS, PodInfo, PolicyKey, SidecarBypass,
+};
 use sealane_agent_model::proxy_config::{DeniedCalls, OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
-use sealane_route::access::{AccessPolicy, PolicyMode, RuleOverlap};
+use sealane_core::name::PodKey;
+use sealane_route::access::{AccessPolicy, PolicyMode, PortSet, RuleOverlap};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The type of the condition that lists denied callers.
@@ -51,12 +54,43 @@ struct EnforcementGaps {
     uncaptured: TruncatedList,
     /// Pods in node mode without the init container, which a reboot starts before their worker.
     starts_uncaptured: TruncatedList,
-    /// Pods with inbound capture that exclude some ports.
+    /// Pods with inbound capture that exclude some of the policy's ports.
     excluded: TruncatedList,
-    /// For a policy with methods or paths: the pods whose proxy is too old for them.
+    /// Pods in node mode with a probe on the port of a deny, a token or an authorizer. No rule applies to their node's network there.
+    probed: TruncatedList,
+    /// Pods whose proxy is too old for the policy's rules.
     outdated: TruncatedList,
-    /// For a policy with methods or paths: the policies that select one of its pods too.
+    /// For a policy with `http` rules: the policies that select one of its pods too.
     neighbours: BTreeSet<PolicyKey>,
+}
+
+/// What a policy needs of its pods, so that no plaintext caller bypasses it.
+struct PlaintextRequirement {
+    /// The ports of its rules with a deny, a token or an authorizer.
+    rule_ports: PortSet,
+    /// Whether the capture of these ports is not enough.
+    needs_strict: bool,
+}
+
+impl PlaintextRequirement {
+    fn of(policy: &IndexedPolicy) -> Self {
+        let access = policy.access.as_deref();
+        PlaintextRequirement {
+            rule_ports: access.map_or(PortSet::EMPTY, AccessPolicy::capture_ports),
+            needs_strict: policy.mtls == Some(PodMtlsMode::Strict)
+                || !access.is_some_and(AccessPolicy::covers_plaintext),
+        }
+    }
+
+    /// The ports that must be captured.
+    fn ports(&self) -> &PortSet {
+        if self.needs_strict { &PortSet::All } else { &self.rule_ports }
+    }
+
+    fn has_excluded_port(&self, index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> bool {
+        *self.ports() == PortSet::All && pod.bypass == SidecarBypass::SomePorts
+            || index.excluded_inbound_ports(key, pod).iter().any(|port| self.ports().contains(*port))
+    }
 }
 
 /// The pods, as `namespace/name`, whose sidecars report that callers bypass them.
@@ -94,7 +128,7 @@ fn gaps<'a>(
     if index.policies.is_empty() {
         return all;
     }
-    let mut policy_sets = BTreeSet::new();
+    let (mut policy_sets, mut requirements) = (BTreeSet::new(), BTreeMap::new());
     for (key, pod) in index.pods.iter() {
         let is_uncaptured = !uncaptured.is_empty() && uncaptured.contains(&key.to_string());
         let is_strict =
@@ -104,26 +138,29 @@ fn gaps<'a>(
         for (policy_key, policy) in &policies {
             let gaps = all.entry(policy_key).or_default();
             gaps.selects_pods = true;
-            if policy.has_http_rules() {
-                if is_new_set {
-                    gaps.neighbours.extend(policies.iter().map(|(key, _)| PolicyKey::clone(key)));
-                }
-                if outdated.serve(key, pod.inbound_port.is_some()) {
-                    gaps.outdated.add(key);
-                }
+            if is_new_set && policy.has_http_rules() {
+                gaps.neighbours.extend(policies.iter().map(|(key, _)| PolicyKey::clone(key)));
             }
+            if outdated.cannot_enforce(policy, key, pod.inbound_port.is_some()) {
+                gaps.outdated.add(key);
+            }
+            let required =
+                requirements.entry(*policy_key).or_insert_with(|| PlaintextRequirement::of(policy));
+            let node = &pod.mesh.node;
             if pod.inbound_port.is_none() {
                 gaps.without_sidecar.add(key);
-            } else if !is_strict {
+            } else if required.needs_strict && !is_strict {
                 gaps.not_strict.add(key);
-            } else if is_uncaptured || pod.bypass == SidecarBypass::Everything {
+            } else if is_uncaptured || pod.host_network || !pod.captures_inbound(required.ports()) {
                 gaps.uncaptured.add(key);
-            } else if pod.mesh.node.is_announced() && !pod.mesh.node.has_wait_container {
+            } else if node.is_announced() && !node.has_wait_container {
                 gaps.starts_uncaptured.add(key);
-            } else if pod.bypass == SidecarBypass::SomePorts
-                || !index.excluded_inbound_ports(key, pod).is_empty()
-            {
+            } else if required.has_excluded_port(index, key, pod) {
                 gaps.excluded.add(key);
+            } else if node.is_announced()
+                && node.probe_ports.iter().any(|probe| required.rule_ports.contains(probe.number))
+            {
+                gaps.probed.add(key);
             }
         }
     }
@@ -135,7 +172,10 @@ fn accepted(policy: &IndexedPolicy) -> ConditionDraft {
         return ConditionDraft::new("Accepted", "True", "Accepted", "the policy is valid".to_owned());
     }
     let field_errors = policy.errors.join("; ");
-    let message = format!("until this is corrected the policy admits nobody: {field_errors}");
+    let enforced = policy.access.iter().filter(|access| access.mode == PolicyMode::Enforce);
+    let denies = enforced.flat_map(|access| &access.rules).any(|rule| rule.is_deny());
+    let effect = if denies { "refuses everybody, whatever other policies allow" } else { "admits nobody" };
+    let message = format!("until this is corrected the policy {effect}: {field_errors}");
     ConditionDraft::new("Accepted", "False", "Invalid", shorten(message))
 }
 
@@ -149,26 +189,26 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     }
     let is_audit = policy.mode() == Some(PolicyMode::Audit);
     if is_audit {
-        let message = "spec.mode is Audit: callers that match no rule are allowed and reported";
+        let message = "spec.mode is Audit: callers that the rules would refuse are allowed and reported";
         why.push(("Audit", message.to_owned()));
     }
     why.extend(bypasses(gaps));
     if !gaps.outdated.is_empty() {
-        let effect = if is_audit { "report no request" } else { "refuse every caller" };
+        let effect =
+            if is_audit { "do not report all that these rules would refuse" } else { "refuse every caller" };
         let message = format!(
-            "the sidecars or gateways of these pods are too old for methods and paths, and {effect}: {}. \
+            "the sidecars or gateways of these pods are too old for the rules of this policy, and {effect}: {}. \
              Replace these proxies",
             gaps.outdated
         );
         why.push(("OutdatedProxies", message));
     }
     if why.is_empty() {
-        return ConditionDraft::new(
-            "Enforced",
-            "True",
-            "Enforced",
-            "it applies to every caller of its pods".to_owned(),
-        );
+        let message = match PlaintextRequirement::of(policy).needs_strict {
+            true => "it applies to every caller of its pods",
+            false => "it applies to every caller on the ports of its deny, token and authorizer rules",
+        };
+        return ConditionDraft::new("Enforced", "True", "Enforced", message.to_owned());
     }
     let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
     ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
@@ -208,6 +248,14 @@ fn bypasses(gaps: &EnforcementGaps) -> Vec<(&'static str, String)> {
         );
         why.push(("ExcludedPorts", message));
     }
+    if !gaps.probed.is_empty() {
+        let message = format!(
+            "these pods in node mode have a probe or a hook on a port of the rules, so hostNetwork pods of their nodes bypass \
+             the rules there: {}. Use a port that no rule covers, or exec",
+            gaps.probed
+        );
+        why.push(("ProbePorts", message));
+    }
     if !gaps.starts_uncaptured.is_empty() {
         let message = format!(
             "these pods were enrolled while they ran, so after a reboot they start before their workers: {}. Replace them",
@@ -218,16 +266,24 @@ fn bypasses(gaps: &EnforcementGaps) -> Vec<(&'static str, String)> {
     why
 }
 
-/// The `Shadowed` condition: whether a broader rule admits a caller that the policy limits to some methods or paths.
+/// The `Shadowed` condition: whether a broader rule admits a caller that the policy limits to some methods or paths, or
+/// admits the requests for which the policy requires a token or an authorizer.
 fn shadowed(index: &ClusterIndex, policy: &AccessPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     let neighbours = gaps.neighbours.iter().filter_map(|key| index.policies.get(key)?.access.as_deref());
     let others = neighbours.filter(|other| other.name != policy.name);
     let (status, reason, message) = match policy.overlap([policy].into_iter().chain(others)) {
         RuleOverlap::None => {
-            ("False", "NoBroaderRule", "no other rule admits its callers for all requests".to_owned())
+            ("False", "NoBroaderRule", "no broader rule admits what its http rules would refuse".to_owned())
         }
         RuleOverlap::Unknown => {
             ("Unknown", "TooManyRules", "the policies of its pods are too large to compare".to_owned())
+        }
+        RuleOverlap::Found { rule, other_policy, other_rule } if policy.rules[rule].checks_credentials() => {
+            let message = format!(
+                "spec.rules[{other_rule}] of {other_policy} admits the same requests without a token or an authorizer. \
+                 spec.rules[{rule}] does not check a caller that matches both"
+            );
+            ("True", "BroaderRule", message)
         }
         RuleOverlap::Found { rule, other_policy, other_rule } => {
             let message = format!(
@@ -269,5 +325,7 @@ pub(super) fn refused(callers: &DeniedCallers) -> ConditionDraft {
     ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", &reasons.join(","), shorten(parts.join("; ")))
 }
 
+#[cfg(test)]
+mod end_user_tests;
 #[cfg(test)]
 pub(super) mod tests;

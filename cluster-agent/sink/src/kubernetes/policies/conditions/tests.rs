@@ -1,5 +1,6 @@
 use super::*;
 use sealane_agent_model::index::{IndexChange, IndexedObject, PodInfo};
+use sealane_agent_model::proxy_config::RuleVersion;
 use sealane_core::name::{PodKey, ServiceAccount};
 use sealane_core::time::Millis;
 use serde_json::{Value, json};
@@ -157,9 +158,11 @@ fn http_rule_reports_outdated_proxies_and_broader_rules() {
     for change in [policy(json!({ "rules": rules, "mtls": "Strict" })), pod("a", Some(15008))] {
         drop(index.apply(change));
     }
-    let reasons = |index: &ClusterIndex, pods: &[&str], has_gateway| {
-        let outdated =
-            OutdatedProxies { pods: pods.iter().map(|pod| (*pod).to_owned()).collect(), has_gateway };
+    let reasons = |index: &ClusterIndex, pods: &[&str], has_gateway: bool| {
+        let outdated = OutdatedProxies {
+            pods: pods.iter().map(|pod| ((*pod).to_owned(), RuleVersion::Http)).collect(),
+            gateway: has_gateway.then_some(RuleVersion::Http),
+        };
         let (_, wanted) =
             desired_statuses(index, &BTreeMap::new(), &BTreeSet::new(), &outdated).pop_first().unwrap();
         [1, 3].map(|at| wanted.drafts[at].reason.clone())
