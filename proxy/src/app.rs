@@ -398,7 +398,7 @@ fn discovery_client(
         Arc::clone(&context.metrics),
         args.dir.as_deref().map(ConfigStore::new),
     );
-    discovery.set_app_ports(InboundCapture::from_listener(args.capture_inbound));
+    discovery.set_app_ports(InboundCapture::new(args.capture_inbound, &args.capture_inbound_ports));
     discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context), context.delegated_certs.clone()));
     discovery.report_drain(context.drain.clone());
     discovery.set_requires_mesh(args.mesh);

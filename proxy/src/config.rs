@@ -6,6 +6,7 @@ pub(crate) mod items;
 pub(crate) mod key_sets;
 pub(crate) mod persist;
 pub(crate) mod remote_endpoints;
+pub(crate) mod rollback_guard;
 pub(crate) mod snapshot;
 pub(crate) mod subscriptions;
 pub(crate) mod workload_index;

@@ -102,6 +102,10 @@ pub struct Args {
     /// rule must exclude the proxy's own ports, and connections from the pod itself.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) capture_inbound: Option<SocketAddr>,
+    /// The ports that the firewall rule redirects to --capture-inbound, unless it redirects all. The proxy reports to the agent if
+    /// a policy needs another port.
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = parse_listed_port, requires = "capture_inbound")]
+    pub(crate) capture_inbound_ports: Vec<u16>,
     /// Add the header sealane-client-id, with the caller's SPIFFE ID, to HTTP requests to these ports of the application,
     /// and remove what callers send under that name. These ports then accept only HTTP. A caller that bypasses the proxy can
     /// forge the header, so use --capture-inbound too.

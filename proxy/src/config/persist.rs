@@ -69,6 +69,10 @@ fn encode(welcome: &ProxyWelcome, delta: &ProxyDelta) -> Vec<u8> {
 
 /// The oldest version of the format whose readers either enforce these policies, or refuse the file.
 fn format_version(delta: &ProxyDelta) -> usize {
+    // Older proxies would read even an audited deny as an allow rule.
+    if required_features::has_deny_rules(delta) {
+        return 3;
+    }
     let version =
         |feature| if matches!(feature, FEATURE_ACCESS_POLICIES | FEATURE_REQUEST_POLICIES) { 2 } else { 3 };
     required_features::of_delta(delta).into_iter().map(version).max().unwrap_or(1)
@@ -107,6 +111,18 @@ mod tests {
         let mut bytes = encode(&welcome, &delta);
         *bytes.last_mut().unwrap() ^= 1;
         assert_eq!(decode(&bytes), None);
+    }
+
+    #[test]
+    fn released_proxies_load_no_audited_deny() {
+        use sealane_proto::agent::v1::{AccessMode, AccessPolicy, AccessRule, OwnAccess};
+        let rules = vec![AccessRule { deny: Some(Default::default()), ..AccessRule::default() }];
+        let policies =
+            vec![AccessPolicy { mode: AccessMode::Audit.into(), rules, ..AccessPolicy::default() }];
+        assert_eq!(
+            format_version(&ProxyDelta { own_access: Some(OwnAccess { policies }), ..ProxyDelta::default() }),
+            3
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use crate::config::builder::SnapshotBuilder;
 use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems, item_key};
 use crate::config::persist::ConfigStore;
+use crate::config::rollback_guard;
 use crate::config::snapshot::SharedConfig;
 use crate::config::write_ahead::{AppliedConfig, SavedTargets};
 use crate::control::import_lookups::UnconfirmedImports;
@@ -179,7 +180,7 @@ impl DiscoveryClient {
             saved_targets: SavedTargets::default(),
             welcomed: CancellationToken::new(),
             initial_sync: watch::Sender::default(),
-            app_ports: InboundCapture::Disabled,
+            app_ports: InboundCapture::DISABLED,
             query_handler: None,
             drain: Drain::default(),
         }
@@ -195,7 +196,7 @@ impl DiscoveryClient {
         self.query_handler = Some(answers);
     }
 
-    /// Sets whether connections to the application's own ports are captured.
+    /// Sets which of the application's own ports are captured.
     pub(crate) fn set_app_ports(&mut self, app_ports: InboundCapture) {
         self.app_ports = app_ports;
     }
@@ -459,7 +460,13 @@ impl DiscoveryClient {
     }
 
     /// Applies a delta from the agent. One that may exclude a caller is saved first.
-    async fn receive(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
+    async fn receive(
+        &mut self,
+        mut delta: wire::ProxyDelta,
+    ) -> Result<wire::ProxyApplied, ConfigStreamError> {
+        if !self.agent_has(hello::FEATURE_DENY_RULES) {
+            rollback_guard::apply(&mut delta, self.empty_delta(), self.items.values());
+        }
         let write_ahead = self.store.as_ref().and_then(|_| {
             let (items, saved_targets) = (&self.items, &self.saved_targets);
             AppliedConfig { settings: self.empty_delta(), items, saved_targets }.write_ahead(&delta)
@@ -552,6 +559,7 @@ impl DiscoveryClient {
             (false, false) => "",
         };
         let errors = [
+            rollback_guard::error(self.own_access.as_ref()).unwrap_or_default().to_owned(),
             self.rejected.error(),
             self.mesh_error.clone(),
             waits_for.to_owned(),
@@ -562,12 +570,18 @@ impl DiscoveryClient {
             revision: Some(revision.to_wire()),
             version,
             error,
-            capture: self.app_ports.enforcement_gap(self.current.load().mtls).to_owned(),
+            capture: self.capture_gap().unwrap_or_default(),
             judged: self.metrics.authz_audit.report(),
             bypass: self.metrics.capture_test.bypass().to_owned(),
             draining: self.drain.leaving(),
             unlisted_pods: self.builder.unlisted_pods(),
         }
+    }
+
+    fn capture_gap(&self) -> Option<String> {
+        // A gateway has no application whose ports it could capture.
+        let current = (self.hello.role() != wire::Role::Gateway).then(|| self.current.load())?;
+        self.app_ports.enforcement_gap(current.mtls, &current.own_access.table())
     }
 
     fn update_mesh(&mut self, mesh: Option<wire::MeshConfig>, change: &mut ConfigDelta) {
@@ -754,6 +768,38 @@ mod tests {
         second.store = Some(ConfigStore::new(directory.path()));
         second.restore();
         assert_eq!(restarted.load().mtls, MtlsMode::Strict);
+    }
+
+    #[tokio::test]
+    async fn enforced_deny_refuses_everybody_under_an_older_agent_also_after_restarts() {
+        let directory = tempfile::tempdir().unwrap();
+        let rules =
+            vec![wire::AccessRule { ports: vec![80], deny: Some(Default::default()), ..Default::default() }];
+        let deny = wire::AccessPolicy { mode: wire::AccessMode::Enforce.into(), rules, ..Default::default() };
+        for (knows_deny, policies, refuses) in [
+            (true, vec![deny], false),
+            (false, vec![], true),
+            (false, vec![], true),
+            (true, vec![], false),
+            (false, vec![], false),
+        ] {
+            let (current, mut theirs) = (SharedConfig::new(), hello::hello(None));
+            let mut discovery = discovery(&current);
+            discovery.store = Some(ConfigStore::new(directory.path()));
+            discovery.restore();
+            theirs.features.extend(knows_deny.then(|| hello::FEATURE_DENY_RULES.to_owned()));
+            let welcome =
+                wire::ProxyWelcome { hello: Some(theirs), cluster: "east".to_owned(), ..Default::default() };
+            discovery.welcome(welcome).unwrap();
+            for full in [true, false] {
+                let own_access = Some(wire::OwnAccess { policies: policies.clone() });
+                let report =
+                    discovery.receive(wire::ProxyDelta { own_access, ..delta(1, full) }).await.unwrap();
+                let decision = current.load().own_access.table().decide_plaintext(81);
+                let is_denied = matches!(decision, sealane_route::access::AccessDecision::Denied(_));
+                assert_eq!([is_denied, report.error.contains("refuses every caller")], [refuses; 2]);
+            }
+        }
     }
 
     #[tokio::test]

@@ -19,40 +19,43 @@ use crate::listen::original_dst::{forward_plain, original_dst};
 use crate::supervisor::ProbeProtocol;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
-use sealane_route::access::{AccessDecision, Denial};
+use sealane_route::access::{AccessDecision, AccessTable, Denial, PortSet};
 use sealane_trust::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Whether connections to the application's own ports are redirected to the proxy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum InboundCapture {
-    /// Connections to the application's ports are redirected to the proxy.
-    Enabled,
-    /// Connections to the application's ports bypass the proxy.
-    Disabled,
-}
+/// The application's ports whose connections are redirected to the proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct InboundCapture(PortSet);
 
 impl InboundCapture {
-    /// Inbound capture is enabled if `--capture-inbound` gives a listen address.
-    pub(crate) fn from_listener(listener: Option<SocketAddr>) -> Self {
-        if listener.is_some() { InboundCapture::Enabled } else { InboundCapture::Disabled }
+    /// All connections to the application's ports bypass the proxy.
+    pub(crate) const DISABLED: Self = InboundCapture(PortSet::EMPTY);
+
+    /// Reads `--capture-inbound` and `--capture-inbound-ports`.
+    pub(crate) fn new(listener: Option<SocketAddr>, ports: &[u16]) -> Self {
+        listener.map_or(Self::DISABLED, |_| InboundCapture(PortSet::from_filter(ports.iter().copied())))
     }
 
-    /// Why the proxy cannot enforce the pod's mTLS mode; empty if it can.
-    pub(crate) fn enforcement_gap(self, mtls: MtlsMode) -> &'static str {
-        match (self, mtls) {
-            (InboundCapture::Enabled, _) | (InboundCapture::Disabled, MtlsMode::Permissive) => "",
-            (InboundCapture::Disabled, MtlsMode::Audit) => {
-                "callers without a proxy are not reported, because the proxy runs without --capture-inbound: replace the pod, so \
-                 that its connections are captured"
+    /// Why plaintext callers escape the pod's mTLS mode, or its deny, token and authorizer rules; `None` if they do not.
+    pub(crate) fn enforcement_gap(&self, mtls: MtlsMode, access: &AccessTable) -> Option<String> {
+        let (needed, effect) = match mtls {
+            MtlsMode::Strict => (PortSet::All, "still reach the application"),
+            MtlsMode::Audit => (PortSet::All, "are not reported"),
+            MtlsMode::Permissive => {
+                (access.capture_ports(), "bypass the rules with deny, token or authorizer")
             }
-            (InboundCapture::Disabled, MtlsMode::Strict) => {
-                "callers without a proxy still reach the application, because the proxy runs without --capture-inbound: replace \
-                 the pod, so that its connections are captured"
-            }
-        }
+        };
+        let cause = match self.0.is_empty() {
+            true => "runs without --capture-inbound",
+            false => "captures only the ports of --capture-inbound-ports",
+        };
+        (!self.0.is_superset(&needed)).then(|| {
+            format!(
+                "callers without a proxy {effect}, because the proxy {cause}: replace the pod, so that its connections are captured"
+            )
+        })
     }
 }
 
@@ -169,6 +172,7 @@ mod tests {
     use super::*;
     use crate::config::snapshot::ConfigSnapshot;
     use crate::role::tests::{LOCALHOST, context, greeting_app, listener, read_response};
+    use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 
     /// Makes a plaintext call under this mTLS mode. Returns whether it got a response, and the counts of denied and audited
     /// calls.
@@ -197,12 +201,24 @@ mod tests {
     }
 
     #[test]
-    fn reports_when_mtls_mode_cannot_be_enforced() {
-        let says_so = |ports: InboundCapture| {
-            [MtlsMode::Permissive, MtlsMode::Audit, MtlsMode::Strict]
-                .map(|mtls| !ports.enforcement_gap(mtls).is_empty())
-        };
-        assert_eq!(says_so(InboundCapture::Enabled), [false; 3]);
-        assert_eq!(says_so(InboundCapture::Disabled), [false, true, true]);
+    fn reports_when_a_policy_needs_ports_that_are_not_captured() {
+        let rules = vec![AccessRule { ports: vec![80], ..AccessRule::deny_all() }];
+        let deny =
+            AccessTable::from_iter([AccessPolicy { name: String::new(), mode: PolicyMode::Enforce, rules }]);
+        for (captured, access, expected) in [
+            (PortSet::All, &deny, [false; 3]),
+            (PortSet::from_filter([80]), &deny, [false, true, true]),
+            (PortSet::from_filter([81]), &deny, [true; 3]),
+            (PortSet::EMPTY, &deny, [true; 3]),
+            (PortSet::EMPTY, &AccessTable::default(), [false, true, true]),
+        ] {
+            let (capture, modes) =
+                (InboundCapture(captured), [MtlsMode::Permissive, MtlsMode::Audit, MtlsMode::Strict]);
+            assert_eq!(
+                modes.map(|mtls| capture.enforcement_gap(mtls, access).is_some()),
+                expected,
+                "{capture:?}"
+            );
+        }
     }
 }
