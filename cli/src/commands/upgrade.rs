@@ -24,6 +24,12 @@ use version::ReleaseVersion;
 /// The timeout for asking one server for its version.
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What a rollback does to access rules. The servers do not know which rules a cluster has, so the note is always shown.
+const ROLLBACK_NOTE: &str = "
+before a rollback to a version without deny, token and authorizer, remove these rules from your AccessPolicies:
+  - an older agent reads such a policy as invalid. Its denies are lost, and proxies that enforced one refuse every caller
+  - older CRDs reject changes to such rules, or drop the rules";
+
 /// Arguments of `sealane upgrade`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct UpgradeArgs {
@@ -117,7 +123,7 @@ fn text(plan: &UpgradePlan) -> String {
         text.push_str("\nwarning: ");
         text.push_str(&one_line(warning.clone()));
     }
-    text
+    format!("{text}\n{ROLLBACK_NOTE}")
 }
 
 fn sentence(step: &UpgradeStep) -> String {
@@ -169,6 +175,6 @@ server   2     unknown
 to upgrade to 0.2.0, in this order:
   1. the servers, one after the other: 1
 warning: no answer from 2: ";
-        assert!(output.starts_with(expected), "{output}");
+        assert!(output.starts_with(expected) && output.ends_with(ROLLBACK_NOTE), "{output}");
     }
 }
