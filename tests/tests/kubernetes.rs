@@ -23,6 +23,8 @@ mod crds;
 mod dns;
 #[path = "kubernetes/encodings.rs"]
 mod encodings;
+#[path = "kubernetes/end_user_fixture.rs"]
+mod end_user_fixture;
 #[path = "kubernetes/enter.rs"]
 mod enter;
 #[path = "kubernetes/federated.rs"]

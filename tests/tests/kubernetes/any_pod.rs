@@ -6,6 +6,8 @@
 
 #[path = "any_pod/diagnosis.rs"]
 mod diagnosis;
+#[path = "any_pod/end_users.rs"]
+mod end_users;
 #[path = "any_pod/foreign.rs"]
 mod foreign;
 #[path = "any_pod/load.rs"]
@@ -65,7 +67,10 @@ fn any_pod_calls_services_of_another_network() {
                 policies::a_policy_is_tried_and_then_holds(environment).await
             },
             mesh::local_calls_are_encrypted_and_authorized(environment, "west", "sidecar"),
-            probes::probes_detect_a_dead_application(environment),
+            async {
+                probes::probes_detect_a_dead_application(environment).await?;
+                end_users::deny_and_token_apply_to_plaintext_callers(environment).await
+            },
             foreign::pods_call_a_foreign_service(environment, &product),
             maintenance::rotate_root(environment, "east"),
             maintenance::rotate_root(environment, "west"),

@@ -1,6 +1,8 @@
 //! The node proxy on a dual-stack cluster of two nodes: pods join, are upgraded and leave under load, and survive crashes and a
 //! reboot. The namespace enforces the Pod Security level `restricted`.
 
+#[path = "node_mode/end_users.rs"]
+mod end_users;
 #[path = "node_mode/fixture.rs"]
 mod fixture;
 #[path = "node_mode/load.rs"]
@@ -55,6 +57,7 @@ async fn run_cases(environment: &mut Environment) -> Result<()> {
     let shop = Shop::deploy(environment).await?;
     join_upgrade_and_leave(&shop).await?;
     shop.label("node").await?;
+    end_users::deny_token_and_authorizer_apply_to_plaintext_callers(&shop).await?;
     strict_mode_refuses_plaintext_but_not_probes(&shop).await?;
     tokio::try_join!(
         a_hung_worker_is_replaced(&shop),

@@ -28,6 +28,16 @@ impl Connection {
         self.body(path).map(drop)
     }
 
+    /// Sends a request with a bearer token, and returns the status of the response.
+    pub(super) fn status(mut self, path: &str, token: &str) -> Result<u16> {
+        let request =
+            format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\r\n");
+        self.0.get_mut().write_all(request.as_bytes())?;
+        let mut line = String::new();
+        self.0.read_line(&mut line)?;
+        Ok(line.split_whitespace().nth(1).context("no response")?.parse()?)
+    }
+
     /// Sends a request, and returns the body of a successful response.
     pub(super) fn body(&mut self, path: &str) -> Result<String> {
         self.0.get_mut().write_all(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes())?;
