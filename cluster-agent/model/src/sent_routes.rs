@@ -247,11 +247,12 @@ impl SentRoutes {
         for service in affected {
             let has_ports = now.gateway_imports.all().contains_key(service);
             let is_authorizer = self.authorizer_imports.contains(service);
-            let is_needed = !has_ports && (is_authorizer || self.backend_users.contains_key(service));
+            let is_backend = self.backend_users.contains_key(service);
+            let is_needed = !has_ports && (is_authorizer || is_backend);
             let import = now.outbound.get(service).filter(|_| is_needed).map(|outbound| {
                 let backend = GatewayImport::new(outbound, &own.cluster, Vec::new());
-                // The gateway itself calls an authorizer, so it needs the endpoints of its own network too.
-                Arc::new(if is_authorizer {
+                // The gateway itself calls an authorizer, so it needs the endpoints of its own network too. Routed calls must not get them.
+                Arc::new(if !is_backend {
                     GatewayImport { import: outbound.import.clone(), ..backend }
                 } else {
                     backend

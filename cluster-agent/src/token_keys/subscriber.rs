@@ -83,8 +83,11 @@ impl KeySetSubscriber {
         let sets: BTreeMap<_, _> =
             sent.rules.key_sets().into_iter().map(|id| (id.to_owned(), keys_of(id))).collect();
         if sets != sent.sets {
-            delta.key_sets =
-                Some(wire::KeySets { sets: sets.iter().map(|(id, keys)| keys.to_wire(id)).collect() });
+            // The proxy keeps the keys of a set that comes without any.
+            let news = |(id, keys): (&String, &SentKeys)| {
+                if sent.sets.get(id) == Some(keys) { SentKeys::Unknown.to_wire(id) } else { keys.to_wire(id) }
+            };
+            delta.key_sets = Some(wire::KeySets { sets: sets.iter().map(news).collect() });
             sent.sets = sets;
         }
     }

@@ -170,6 +170,12 @@ impl<'a> RequestPath<'a> {
         RequestPath { bytes, names: NameMask::of(&decoded), decoded, may_traverse }
     }
 
+    /// Whether some server finds a `..` segment in the path.
+    #[must_use]
+    pub fn may_traverse(&self) -> bool {
+        self.may_traverse
+    }
+
     /// Whether a URL parser may read the first segments as a scheme or a host, as in `//host/admin`.
     fn may_have_authority(&self) -> bool {
         let mut visible = self.decoded.iter().filter(|byte| **byte > b' ');

@@ -9,9 +9,8 @@ use sealane_core::time::Millis;
 use sealane_http::RequestFields;
 use sealane_http::codec::is_same_name;
 use sealane_http::subrequest::Subrequest;
-use sealane_route::access::{Authorizer, AuthorizerProtocol, PathPattern, RequestPath};
+use sealane_route::access::{Authorizer, AuthorizerProtocol, RequestPath};
 use std::net::SocketAddr;
-use std::sync::LazyLock;
 
 /// Counts the checks that a check is nested in. A client that sends it can only make its own request fail.
 const DEPTH_HEADER: &str = "sealane-authorizer-depth";
@@ -46,7 +45,11 @@ impl CheckRequest<'_> {
             Some(_) => return Err(CheckError::Loop),
         };
         let host = self.request.header("host").unwrap_or_default();
-        if host.contains(&b',') {
+        // Some applications read `Host` although the target or `:authority` names another host.
+        let names_other_host = |(name, value): &(&[u8], &[u8])| {
+            name.eq_ignore_ascii_case(b"host") && !value.eq_ignore_ascii_case(&host)
+        };
+        if host.contains(&b',') || self.request.fields().iter().any(names_other_host) {
             return Err(CheckError::AmbiguousRequest);
         }
         match self.authorizer.protocol {
@@ -68,7 +71,11 @@ impl CheckRequest<'_> {
         let mut fields = self.request.fields();
         fields.retain(|(name, _)| {
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
-            (sends_all || is("authorization") || listed.iter().any(|listed| is(listed)))
+            let is_protected = || {
+                !is("cookie")
+                    && self.authorizer.response_headers.iter().any(|own| is_same_name(name, own.as_bytes()))
+            };
+            (sends_all && !is_protected() || is("authorization") || listed.iter().any(|listed| is(listed)))
                 && !["host", IDENTITY_HEADER, DEPTH_HEADER]
                     .iter()
                     .any(|own| is_same_name(name, own.as_bytes()))
@@ -80,7 +87,8 @@ impl CheckRequest<'_> {
     fn encode_http(&self, host: &[u8], depth: &str) -> Result<Vec<u8>, CheckError> {
         let (prefix, target) = (self.authorizer.path_prefix.as_bytes(), self.request.target());
         let is_origin_form = target.starts_with(b"/") && target.iter().all(|byte| *byte > b' ');
-        if !is_origin_form || !prefix.is_empty() && may_leave_prefix(self.request.path()) {
+        // With a `..` segment, the check could reach a handler that answers 200 to everybody.
+        if !is_origin_form || RequestPath::new(self.request.path()).may_traverse() {
             return Err(CheckError::AmbiguousRequest);
         }
         let mut out = Vec::with_capacity(INITIAL_BUFFER_BYTES);
@@ -156,13 +164,6 @@ impl CheckPeer<'_> {
         });
         string(out, 4, self.principal.unwrap_or_default().as_bytes());
     }
-}
-
-/// Whether some server finds a `..` segment in the path. The check could then reach a handler that answers 200 to everybody.
-fn may_leave_prefix(path: &[u8]) -> bool {
-    static PREFIX: LazyLock<PathPattern> =
-        LazyLock::new(|| PathPattern::parse("/prefix/*").expect("a valid pattern"));
-    !PREFIX.surely_matches(&RequestPath::new(&[b"/prefix", path].concat()))
 }
 
 fn lowercase(name: &[u8]) -> impl Iterator<Item = u8> {

@@ -4,6 +4,7 @@
 //! The check has the identity of the pod that the policy protects. A gateway uses that pod's delegated identity, and never its own.
 
 use super::dispatch::OutboundDispatch;
+use super::selector::RequestBackend;
 use super::{DelegatedClient, HttpClient};
 use crate::authz::ext_authz::CheckError;
 use crate::authz::ext_authz::answer::CheckAnswer;
@@ -18,7 +19,7 @@ use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_http::ProxyError;
 use sealane_http::subrequest::Subrequest;
-use sealane_route::access::{Authorizer, PolicyMode};
+use sealane_route::access::Authorizer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
@@ -32,8 +33,8 @@ pub(crate) enum AuthorizerError {
     NoImport(ServiceKey),
     #[error("{0} has no TCP port {1}")]
     NoPort(ServiceKey, u16),
-    #[error("the gateway would bypass the AccessPolicies of {0}: give its pods a proxy")]
-    BypassesPolicies(ServiceKey),
+    #[error("a gateway asks an authorizer of another namespace only with mTLS: mesh the pods of {0}")]
+    PlaintextToOtherNamespace(ServiceKey),
     #[error("the gateway cannot identify the called pod: {0}")]
     UnknownPod(#[from] UnknownSource),
     #[error("the gateway has no certificate for the called pod: {0}")]
@@ -61,15 +62,17 @@ impl AuthorizerClient<'_> {
     ) -> Result<CheckAnswer, AuthorizerError> {
         let (context, service, deadline) =
             (self.context, authorizer.service.clone(), Instant::now() + authorizer.timeout);
-        let (destination, port) = resolve(&context.current.load(), &authorizer)?;
-        let delegated = match &context.delegated_certs {
-            Some(certs) => Box::pin(self.delegate(certs, &service, &port, deadline)).await?,
-            None => None,
-        };
         if authorizer.is_import {
+            let (destination, _) = resolve(&context.current.load(), &authorizer)?;
             // The watch outlives the check. If the wait uses up the time, the call fails with its own timeout.
             let _ = Box::pin(timeout_at(deadline, endpoint_watch::acquire(context, &destination))).await;
         }
+        // The check uses exactly the endpoints for which a gateway has chosen its identity.
+        let (destination, backend) = resolve(&context.current.load(), &authorizer)?;
+        let delegated = match &context.delegated_certs {
+            Some(certs) => Box::pin(self.delegate(certs, &service, &backend.port, deadline)).await?,
+            None => None,
+        };
         let metrics = context.metrics.requests.edges.service(ConnectionSide::Calling, &service);
         let client = HttpClient {
             context,
@@ -81,7 +84,9 @@ impl AuthorizerClient<'_> {
         };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;
-        dispatch.selector.set_backend(None, Default::default());
+        dispatch
+            .selector
+            .set_backend(client.context.delegated_certs.as_ref().map(|_| backend), Default::default());
         let response =
             request.send(client.limits(), deadline, &mut dispatch).await.map_err(AuthorizerError::Call)?;
         Ok(CheckAnswer::decode(&authorizer, &response)?)
@@ -96,12 +101,13 @@ impl AuthorizerClient<'_> {
         deadline: Instant,
     ) -> Result<Option<Arc<DelegatedClient>>, AuthorizerError> {
         let (config, address) = (&self.context.current, self.application.ip());
-        if self.namespace != Some(&service.namespace)
-            && bypasses_policies(&config.load(), &service.namespace, port)
-        {
-            return Err(AuthorizerError::BypassesPolicies(service.clone()));
+        let plaintext =
+            port.choices.iter().filter(|choice| matches!(choice.via, UpstreamRoute::Plaintext(_))).count();
+        // Pods and NetworkPolicies trust what comes from a gateway, so one tenant could send requests to another's pods.
+        if plaintext > 0 && self.namespace != Some(&service.namespace) {
+            return Err(AuthorizerError::PlaintextToOtherNamespace(service.clone()));
         }
-        if port.choices.iter().all(|choice| matches!(choice.via, UpstreamRoute::Plaintext(_))) {
+        if plaintext == port.choices.len() {
             return Ok(None);
         }
         let owner = config.origins.lookup(address)?;
@@ -118,7 +124,7 @@ impl AuthorizerClient<'_> {
 fn resolve(
     snapshot: &ConfigSnapshot,
     authorizer: &Authorizer,
-) -> Result<(OutboundDestination, Arc<OutboundPort>), AuthorizerError> {
+) -> Result<(OutboundDestination, RequestBackend), AuthorizerError> {
     let (service, port) = (authorizer.service.clone(), authorizer.port);
     let destination = match authorizer.is_import {
         true if snapshot.outbound.contains_key(&service) => {
@@ -132,19 +138,7 @@ fn resolve(
     };
     let resolved = snapshot
         .resolve(&destination)
+        .and_then(RequestBackend::new)
         .ok_or_else(|| AuthorizerError::NoPort(authorizer.service.clone(), port))?;
-    Ok((destination, resolved.port))
-}
-
-/// Whether a plaintext check could reach a pod whose policies this gateway enforces. Such a pod trusts what comes from the gateway.
-fn bypasses_policies(snapshot: &ConfigSnapshot, namespace: &Namespace, port: &OutboundPort) -> bool {
-    let exports = snapshot
-        .inbound
-        .range(ServiceKey::first_of(namespace)..)
-        .take_while(|(service, _)| service.namespace == *namespace);
-    exports.flat_map(|(_, export)| export.ports.values().flatten()).any(|backend| {
-        backend.inbound_port.is_none()
-            && backend.access.table().mode() == Some(PolicyMode::Enforce)
-            && port.choices.iter().any(|choice| choice.via == UpstreamRoute::Plaintext(backend.application()))
-    })
+    Ok((destination, resolved))
 }

@@ -99,14 +99,16 @@ impl<'d> RequestFilter<InboundDispatch<'d>> for AuthorizerFilter<'_> {
         cx: &mut Context<'_>,
     ) -> Poll<FilterAction> {
         let Some(call) = &context.dispatch.authorizer else {
-            context.dispatch.protected_headers = self.protected_headers.take().map(|names| names.unchecked);
+            context.dispatch.protected_headers =
+                self.protected_headers.take().map(|names| names.for_request(None));
             return Poll::Ready(FilterAction::Continue);
         };
         let check =
             self.check.get_or_insert_with(|| begin_check(self.enforcer, &call.authorizer, context.head));
         let result = ready!(check.as_mut().poll(cx));
         self.check = None;
-        context.dispatch.protected_headers = self.protected_headers.take().map(|names| names.checked);
+        context.dispatch.protected_headers =
+            self.protected_headers.take().map(|names| names.for_request(Some(&call.authorizer)));
         Poll::Ready(self.apply(call, result, context.plan))
     }
 }

@@ -123,7 +123,7 @@ async fn only_listed_headers_pass_and_the_client_cannot_forge_them() {
         .await;
     check.send(ADMIT).await;
     app.expect(&format!("{kept}|x-user: ann||1|a|0|A: b||")).await;
-    for target in ["/../ping", "/%2e%2e/ping", "*"] {
+    for target in ["/../ping", "/%2e%2e/ping", "*", "http://other/"] {
         mesh.send(&format!("GET {target} HTTP/1.1|Host: cart||"))
             .await
             .expect_proxy_error(400, "http_request_error")
@@ -182,12 +182,15 @@ async fn grpc_check_describes_the_request_and_its_headers_cannot_be_forged_in_ht
     let (address, mut checks) = grpc_authorizer(&admitting(&[("x-user", "ann"), ("x-other", "1")])).await;
     protect(&mut mesh, authorizer(Grpc), &[closed_address(), address]);
     let mut request = h2_request(Method::PUT, "/a?b");
-    *request.headers_mut() = headers(&[("x_user", "a"), ("x_user", "b"), ("sealane-client-id", "x")]);
-    request.headers_mut().insert("x-user", HeaderValue::from_bytes(b"\xff").unwrap());
+    *request.headers_mut() = headers(&[("x_user", "x"), ("m", "a"), ("m", "b"), ("sealane-client-id", "x")]);
+    request.headers_mut().insert("l", HeaderValue::from_bytes(b"\xff").unwrap());
+    let mut expected = request.headers().clone();
+    expected.remove("x_user");
+    expected.extend(headers(&[("x-user", "ann")]));
     let (_response, mut send) = client.open(request, false).await;
     send.send_trailers(headers(&[("x-user", "x"), ("a", "b")])).unwrap();
     let (mut request, _respond) = app.accept().await;
-    assert_eq!(*request.headers(), headers(&[("x-user", "ann"), ("sealane-client-id", "x")]));
+    assert_eq!(*request.headers(), expected);
     assert_eq!(read_body(request.body_mut()).await.unwrap().1, Some(headers(&[("a", "b")])));
 
     let check = checks.recv().await.unwrap();
@@ -199,7 +202,7 @@ async fn grpc_check_describes_the_request_and_its_headers_cannot_be_forged_in_ht
         [2, 4, 5, 6, 10].map(|tag| field(&[1, 4, 2, tag])),
         ["PUT", "/a?b", "www.example.com", "http", "HTTP/2"]
     );
-    assert_eq!(field(&[1, 4, 2, 3, 1]), ":method :path :authority :scheme x-user x_user");
+    assert_eq!(field(&[1, 4, 2, 3, 1]), ":method :path :authority :scheme l m");
     assert_eq!(field(&[1, 4, 2, 3, 2]), "PUT /a?b www.example.com http \u{fffd} a,b");
 }
 
@@ -370,20 +373,14 @@ async fn gateway_asks_with_the_delegated_identity_of_the_called_pod() {
         namespace: namespace.parse().unwrap(),
         account: "cart".parse().unwrap(),
     };
-    for (endpoint, owner) in [(plaintext(server.address), None), (meshed, Some(workload("shop")))] {
-        set_endpoints(&gateway, vec![endpoint]);
-        assign_source(&gateway, owner);
-        let _client = mesh.send(GET).await;
-        let _check = answer(&mut server, ADMIT).await;
-        app.expect(ADMITTED).await;
-    }
+    set_endpoints(&gateway, vec![meshed]);
+    assign_source(&gateway, Some(workload("shop")));
+    let _client = mesh.send(GET).await;
+    let _check = answer(&mut server, ADMIT).await;
+    app.expect(ADMITTED).await;
     assign_source(&gateway, Some(workload("other")));
     expect_failure(&mut mesh.send(GET).await, "cannot identify the called pod").await;
 
-    let ConfigItem::Inbound(guarded) = export(server.address, mesh.access.clone()) else {
-        panic!("an export")
-    };
-    gateway.apply(vec![ConfigItem::Inbound(InboundItem { service: authorizer(Http).service, ..guarded })]);
     set_endpoints(&gateway, vec![plaintext(server.address)]);
-    expect_failure(&mut mesh.send(GET).await, "would bypass the AccessPolicies of auth/opa").await;
+    expect_failure(&mut mesh.send(GET).await, "mesh the pods of auth/opa").await;
 }
