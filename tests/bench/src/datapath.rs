@@ -5,6 +5,7 @@
 //! comes from the kernel. On loopback, each repetition restarts every process. Between Kubernetes clusters, processes run
 //! until the end.
 
+mod access;
 mod access_rule;
 mod backend;
 mod baseline;
@@ -74,7 +75,7 @@ pub(crate) struct DatapathArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "clusters")]
     proxy: Option<PathBuf>,
     /// Also compare opaque TCP with another release build: a `sealane`, which then runs its own server, agents and proxies,
-    /// or a `sealane-proxy`.
+    /// or a `sealane-proxy`. The load `access` compares HTTP without a policy.
     #[arg(long, value_name = "FILE", conflicts_with = "clusters", required_if_eq("beside", "baseline"))]
     baseline: Option<PathBuf>,
     /// The number of worker threads of Sealane's proxies. The other products have one.
@@ -213,6 +214,8 @@ pub(crate) enum LoadKind {
     Rules,
     /// Closed loop without request metrics, with them, and with traces too.
     Telemetry,
+    /// Closed loop with 200 access rules, with a token, and with an authorizer.
+    Access,
     /// A sidecar's memory with 100 and with 10,000 local Services, of which it calls ten.
     Services,
 }
@@ -258,6 +261,7 @@ pub(crate) struct Repetition {
     slow_pod: Option<slow_pod::SlowPodResult>,
     rules: Option<rules::RuleCosts>,
     telemetry: Option<telemetry::TelemetryCosts>,
+    access: access::AccessCosts,
     services: Option<[services::SidecarMemory; 2]>,
 }
 
@@ -266,7 +270,7 @@ pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
         Some(folder) => {
             ensure!(
                 args.only.iter().all(|load| CLUSTER_LOADS.contains(load)),
-                "posts, grpc, slow-pod, rules, telemetry and services do not run with --clusters"
+                "posts, grpc, slow-pod, rules, telemetry, access and services do not run with --clusters"
             );
             clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await
         }
@@ -314,6 +318,9 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
         }
         if args.includes_load(LoadKind::Telemetry) {
             repetition.telemetry = Some(telemetry::measure(&args, &programs).await?);
+        }
+        if args.includes_load(LoadKind::Access) {
+            repetition.access = access::measure(&args, &programs).await?;
         }
         repetitions.push(repetition);
     }
@@ -400,7 +407,9 @@ fn measure(
 fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<LoadResult> {
     let span = Duration::from_secs(args.seconds);
     target.in_client_network(|| match load {
-        LoadKind::Requests | LoadKind::Rules | LoadKind::Telemetry => target.requests(args.clients, span),
+        LoadKind::Requests | LoadKind::Rules | LoadKind::Telemetry | LoadKind::Access => {
+            target.requests(args.clients, span)
+        }
         LoadKind::Paced | LoadKind::SlowPod => target.paced(args.rate, span),
         LoadKind::Upload => target.upload(span),
         LoadKind::Download => target.download(span),

@@ -141,7 +141,7 @@ async fn serve(
     state: &ResponseState,
 ) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
-    let mut request = [0u8; 1024];
+    let mut request = [0u8; 2048];
     let mut have = 0;
     loop {
         let n = stream.read(&mut request[have..]).await?;

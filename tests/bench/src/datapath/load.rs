@@ -144,7 +144,12 @@ pub(crate) async fn open(entry: SocketAddr) -> Result<TcpStream> {
 
 /// Sends one request on a new connection, to check that a chain works.
 pub(crate) async fn request_once(entry: SocketAddr) -> Result<()> {
-    round_trip(&mut open(entry).await?, &mut response_buffer()).await
+    send_once(entry, REQUEST).await
+}
+
+/// The same with any request.
+pub(crate) async fn send_once(entry: SocketAddr, request: &[u8]) -> Result<()> {
+    send_request(&mut open(entry).await?, request, &mut response_buffer()).await
 }
 
 /// Runs a future on this thread only, so that every target gets a single-threaded load.
@@ -178,16 +183,21 @@ impl LoadTarget {
 
     /// Runs a closed loop: each client has its own connection, and sends the next request after each response.
     pub(crate) fn requests(&self, clients: usize, span: Duration) -> Result<LoadResult> {
+        self.closed_loop(REQUEST, clients, span)
+    }
+
+    /// The same with any request.
+    pub(crate) fn closed_loop(&self, request: &[u8], clients: usize, span: Duration) -> Result<LoadResult> {
         block_on_local(async {
             let count = Rc::new(Cell::new(0u64));
             let mut tasks = JoinSet::new();
             for _ in 0..clients {
                 let mut stream = open(self.entry).await?;
-                let count = Rc::clone(&count);
+                let (count, request) = (Rc::clone(&count), request.to_vec());
                 tasks.spawn_local(async move {
                     let mut answer = response_buffer();
                     loop {
-                        round_trip(&mut stream, &mut answer).await?;
+                        send_request(&mut stream, &request, &mut answer).await?;
                         count.set(count.get() + 1);
                     }
                 });

@@ -1,6 +1,7 @@
 //! Runs another product in the same chain as Sealane: two sidecars with mTLS between them, and a gateway that routes by SNI
 //! without decrypting.
 
+use super::backend::REQUEST;
 use super::hop::{HOPS, HopProcesses};
 use super::{grpc, identities, load};
 use anyhow::{Context, Result};
@@ -35,6 +36,11 @@ pub(crate) trait PeerProduct {
     /// Whether the chain carries gRPC instead of HTTP/1.1.
     fn is_grpc(&self) -> bool {
         false
+    }
+
+    /// An HTTP/1.1 request that succeeds once the chain is ready.
+    fn readiness_request(&self) -> &[u8] {
+        REQUEST
     }
 
     /// The number of the subnet that this product's proxies use, within the test lab's address block.
@@ -90,7 +96,7 @@ impl PeerChain {
             if product.is_grpc() {
                 grpc::call_once(plan.entry).await.map(Some)
             } else {
-                load::request_once(plan.entry).await.map(Some)
+                load::send_once(plan.entry, product.readiness_request()).await.map(Some)
             }
         };
         let standing = wait::until(&format!("the chain of {name} answers"), STARTUP_TIMEOUT, answered).await;

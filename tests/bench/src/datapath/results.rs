@@ -5,8 +5,8 @@ use super::figure::RepeatedMeasurement;
 use super::hop::{BenchRoute, HOPS, KernelUsage};
 use super::load::LoadResult;
 use super::{
-    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, namespace, rules, services, slow_pod,
-    telemetry,
+    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, access, namespace, rules, services,
+    slow_pod, telemetry,
 };
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
@@ -45,7 +45,8 @@ pub(crate) fn report(
     report.tables.extend(slow_pod::table(found, args.rate));
     report.tables.extend(Some(memory(found, args.idle)).filter(|table| !table.rows.is_empty()));
     report.tables.extend(services::table(found));
-    report.ratios.extend(rules::ratios(found).chain(telemetry::ratios(found)));
+    report.ratios.extend(rules::ratios(found).chain(telemetry::ratios(found)).chain(access::ratios(found)));
+    report.tables.extend(access::table(found));
     report.notes = notes(args, haproxy, outside);
     report
         .notes
@@ -267,6 +268,7 @@ fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str
         | LoadKind::SlowPod
         | LoadKind::Rules
         | LoadKind::Telemetry
+        | LoadKind::Access
         | LoadKind::Services => ("requests/s", 1.0),
         LoadKind::Grpc => ("calls/s", 1.0),
         LoadKind::Upload | LoadKind::Download => ("Gbit/s", MEGABYTE),

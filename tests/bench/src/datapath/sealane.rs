@@ -29,6 +29,11 @@ pub(crate) fn grpc_backend(lab: &LocalLab) -> SocketAddr {
     lab.socket(WEST_PODS, 10, 8081)
 }
 
+/// The listen address of every chain's external authorizer.
+pub(crate) fn authorizer(lab: &LocalLab) -> SocketAddr {
+    lab.socket(WEST_PODS, 100, 9191)
+}
+
 /// How the caller's sidecar reaches the called one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum ChainTopology {

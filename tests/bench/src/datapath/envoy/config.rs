@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 
-const TYPES: &str = "type.googleapis.com/envoy.extensions";
+pub(crate) const TYPES: &str = "type.googleapis.com/envoy.extensions";
 /// The Envoy cluster name of a proxy's only upstream.
 const UPSTREAM_CLUSTER: &str = "next";
 
@@ -196,7 +196,7 @@ fn tcp_filter(cluster: &str) -> Value {
     })
 }
 
-fn cluster(name: &str, at: SocketAddr, transport: Option<Value>) -> Value {
+pub(crate) fn cluster(name: &str, at: SocketAddr, transport: Option<Value>) -> Value {
     let mut cluster = json!({
         "name": name,
         "type": "STATIC",
