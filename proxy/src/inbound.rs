@@ -475,7 +475,7 @@ impl AppConnection {
             return end_revoked(&application, stream, connection, revocation);
         }
         connection.established();
-        let stream = &mut ObservedStream::new(stream, &connection, backend.application());
+        let stream = &mut ObservedStream::new(stream, &connection, backend.application(), None);
         match http {
             // Box the future, so that opaque connections do not need its memory.
             Some(http) => Box::pin(http.serve(stream, application, &peer.removed, connection)).await,

@@ -4,6 +4,7 @@
 //! Pure. All proxies share [`SharedProxyConfig`]; each proxy's own part is in [`per_proxy`].
 
 pub mod authz;
+mod denial_detail;
 mod gateway_ports;
 mod per_proxy;
 mod pod_access;
@@ -14,6 +15,7 @@ pub mod wire;
 
 pub use crate::config_inputs::{ProxyConfigInputs, apply_lane_verdicts};
 pub use authz::DeniedCalls;
+pub use denial_detail::DenialDetail;
 pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
 pub use pod_access::SentPodAccess;

@@ -6,11 +6,11 @@
 
 use sealane_agent_model::catalog::{ExportShard, LocalCatalog};
 use sealane_agent_model::index::{ClusterIndex, IndexedPolicy};
-use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus};
+use sealane_agent_model::proxy_config::{DenialDetail, OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
-use sealane_route::access::{PolicyMode, RuleOverlap};
+use sealane_route::access::{AccessRule, PolicyMode, RuleOverlap};
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a denied call is reported. After a policy is fixed, old denials should disappear soon.
 const RECENT_CALL_WINDOW_MS: u64 = 3_600_000;
-/// Limit on the callers listed per service. Each caller takes one report line, and the federation servers store little text
+/// Limit on the callers listed per service. Each caller takes up to two lines, and the federation servers store little text
 /// per cluster.
 const MAX_CALLERS_PER_SERVICE: usize = 5;
 /// Minimum interval between rebuilds of the access report: proxies report constantly, and each rebuild scans all exported
@@ -80,7 +80,7 @@ impl AccessReporter {
     }
 }
 
-/// A caller that matches no rule of a policy.
+/// A caller that a policy refused, or would refuse.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct DeniedCaller {
     /// Whether audit mode let the caller through. Denied callers sort first.
@@ -89,8 +89,14 @@ struct DeniedCaller {
     name: String,
 }
 
-/// Denied callers, each with the AccessPolicies that it does not match.
-type DeniedCallerMap = BTreeMap<DeniedCaller, BTreeSet<String>>;
+/// One policy's reason to refuse a caller.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PolicyDenial {
+    policy: String,
+    detail: DenialDetail,
+}
+
+type DeniedCallerMap = BTreeMap<DeniedCaller, BTreeSet<PolicyDenial>>;
 
 /// The denials that proxies reported recently.
 #[derive(Debug, Default)]
@@ -128,7 +134,8 @@ impl RecentDenials {
                     _ => continue,
                 };
                 let caller = DeniedCaller { audited: denied.passed, name: denied.caller.clone() };
-                callers.or_default().entry(caller).or_default().insert(denied.policy.clone());
+                let denial = PolicyDenial { policy: denied.policy.clone(), detail: denied.detail };
+                callers.or_default().entry(caller).or_default().insert(denial);
             }
         }
         calls
@@ -209,21 +216,37 @@ impl<'a> ServiceAccessSummary<'a> {
             applying.into_iter().map(|(key, policy)| (key.to_string(), policy)).collect();
         // Drop reported denials by AccessPolicies that do not exist or no longer apply to this service.
         callers.retain(|_, policies| {
-            policies.retain(|policy| applying.contains_key(policy.as_str()));
+            policies.retain(|denial| applying.contains_key(denial.policy.as_str()));
             !policies.is_empty()
         });
         ServiceAccessSummary { applying, callers, outdated }
     }
 
+    /// One line for the caller's calls that a rule refused, and one for those that no allow rule matched.
+    fn describe(&self, caller: &DeniedCaller, denials: &BTreeSet<PolicyDenial>) -> Vec<String> {
+        let (unmatched, others): (Vec<_>, Vec<_>) =
+            denials.iter().partition(|denial| denial.detail.is_unmatched());
+        let policies: BTreeSet<&str> = unmatched.iter().map(|denial| denial.policy.as_str()).collect();
+        let tables = policies.iter().filter_map(|name| self.applying.get(*name)?.access.as_deref());
+        let has_http_allow =
+            tables.flat_map(|access| &access.rules).any(|rule| rule.is_http() && !rule.is_deny());
+        let mut lines = Vec::new();
+        if !others.is_empty() {
+            lines.push(describe_causes(caller, &others));
+        }
+        if has_http_allow {
+            lines.push(describe_requests(caller, &policies));
+        } else if !policies.is_empty() {
+            lines.push(describe_caller(caller, &policies));
+        }
+        lines
+    }
+
     /// The lines for the callers that were denied, or would be.
     fn callers(&self) -> Vec<String> {
-        let has_http_rules =
-            |name: &String| self.applying.get(name.as_str()).is_some_and(|p| p.has_http_rules());
-        let describe = |entry: (&DeniedCaller, &BTreeSet<String>)| match entry.1.iter().any(has_http_rules) {
-            true => describe_requests(entry),
-            false => describe_caller(entry),
-        };
-        let mut line: Vec<String> = self.callers.iter().take(MAX_CALLERS_PER_SERVICE).map(describe).collect();
+        let listed = self.callers.iter().take(MAX_CALLERS_PER_SERVICE);
+        let mut line: Vec<String> =
+            listed.flat_map(|(caller, denials)| self.describe(caller, denials)).collect();
         if self.callers.len() > MAX_CALLERS_PER_SERVICE {
             line.push(format!("and {} more callers", self.callers.len() - MAX_CALLERS_PER_SERVICE));
         }
@@ -257,8 +280,20 @@ impl<'a> ServiceAccessSummary<'a> {
     }
 }
 
-/// Describes a caller of a policy with methods or paths. Proxies do not report whether a connection or a request was denied.
-fn describe_requests((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> String {
+/// Describes refusals by deny rules, token checks, authorizers and invalid policies.
+fn describe_causes(caller: &DeniedCaller, denials: &[&PolicyDenial]) -> String {
+    let causes: Vec<_> =
+        denials.iter().map(|denial| format!("{} {}", denial.policy, denial.detail)).collect();
+    let (name, causes) = (&caller.name, causes.join("; "));
+    let plaintext = if name.starts_with("spiffe://") { "" } else { " (plaintext)" };
+    match caller.audited {
+        false => format!("refused calls of {name}{plaintext}: {causes}"),
+        true => format!("would refuse calls of {name}{plaintext}: {causes} (Audit)"),
+    }
+}
+
+/// Describes a caller that no `http` allow rule matched. Proxies do not report whether a connection or a request was denied.
+fn describe_requests(caller: &DeniedCaller, policies: &BTreeSet<&str>) -> String {
     let (name, policies) = (&caller.name, policies.iter().collect::<TruncatedList>());
     let plaintext = if name.starts_with("spiffe://") { "" } else { " (plaintext)" };
     match caller.audited {
@@ -268,7 +303,7 @@ fn describe_requests((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> 
 }
 
 /// Describes whether a caller was denied or audited, and why.
-fn describe_caller((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> String {
+fn describe_caller(caller: &DeniedCaller, policies: &BTreeSet<&str>) -> String {
     let DeniedCaller { audited, name } = caller;
     let policies: TruncatedList = policies.iter().collect();
     match (name.starts_with("spiffe://"), *audited) {
@@ -281,11 +316,17 @@ fn describe_caller((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> St
 
 /// A remark to show after a policy's name, such as "(audit mode)".
 fn policy_suffix(policy: &IndexedPolicy) -> &'static str {
+    let access = policy.access.as_deref().filter(|access| access.mode == PolicyMode::Enforce);
+    if access.is_some_and(|access| access.rules.contains(&AccessRule::deny_all())) {
+        return " (invalid, so it refuses every caller)";
+    }
+    let only_denies = access.is_some_and(|access| !access.is_allowlist());
     match (policy.errors.is_empty(), policy.mode(), policy.mtls) {
         (false, ..) => " (invalid, so it admits nobody)",
         (true, None, None) => " (no rules, so it denies no caller)",
         (true, None, Some(_)) => " (only for plaintext callers)",
         (true, Some(PolicyMode::Audit), _) => " (audit mode)",
+        (true, Some(PolicyMode::Enforce), _) if only_denies => " (only deny rules)",
         (true, Some(PolicyMode::Enforce), _) => "",
     }
 }

@@ -158,8 +158,8 @@ fn caller_denied_problem(
         affects: impact.describe(),
         message: format!("{cluster} refuses callers of {service}{why}"),
         next_step: format!(
-            "run `sealane explain {service} --from {from}`: it lists the callers and the AccessPolicies. \
-             If the callers should have access, add them to a rule{annotation}"
+            "run `sealane explain {service} --from {from}`: it lists the callers, the AccessPolicies and the causes. \
+             An allow rule helps only a caller that no rule matches{annotation}"
         ),
     }
 }

@@ -35,7 +35,7 @@ impl AttemptTracker {
         match event {
             RequestEvent::Picked => self.is_picked = true,
             RequestEvent::Sent { .. } | RequestEvent::ClientClosed | RequestEvent::RefusedByAuthorizer => {}
-            RequestEvent::SidecarError(outcome) => self.record.sidecar_error = Some(outcome),
+            RequestEvent::SidecarError(outcome, _) => self.record.sidecar_error = Some(outcome),
             RequestEvent::Response(status) => self.record.status = status,
             RequestEvent::GrpcStatus(status) => self.record.grpc_status = Some(status),
             RequestEvent::ResponseEnd => self.complete(),

@@ -1,6 +1,7 @@
 //! The events of a request, which its endpoint selector and its recorder both get.
 
 use crate::error::ProxyError;
+use crate::proxy_status::ProxyStatus;
 use sealane_balance::outcome::Outcome;
 use sealane_balance::retry::RetryCause;
 use std::time::Duration;
@@ -29,8 +30,8 @@ pub enum RequestEvent<'a> {
     Response(u16),
     /// The response has this gRPC status.
     GrpcStatus(u8),
-    /// The response is an error of the called sidecar, with this meaning.
-    SidecarError(Outcome),
+    /// The response is an error of the called sidecar, with this meaning and this header.
+    SidecarError(Outcome, ProxyStatus<'a>),
     /// That error is the refusal of an external authorizer, so its status says nothing about the pod.
     RefusedByAuthorizer,
     /// The response is complete. An upgrade is complete with its head.

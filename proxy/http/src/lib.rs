@@ -51,6 +51,7 @@ pub use mirror::{MirrorReceiver, MirrorSender, mirror_channel};
 pub use mirror_task::forward_mirror;
 pub use plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
 pub use pool::ConnectionPool;
+pub use proxy_status::ProxyStatus;
 pub use read::{ClientProtocol, read_protocol};
 pub use refusal::AuthorizerRefusal;
 pub use refuse::refuse;

@@ -7,9 +7,9 @@ use sealane_balance::outcome::Outcome;
 /// The last parameter of a refusal whose status an external authorizer chose.
 pub(crate) const AUTHORIZER_PARAMETER: &str = "; source=authorizer";
 
-/// The header's parameters.
-#[derive(Clone, Copy)]
-pub(crate) struct ProxyStatus<'a>(&'a [u8]);
+/// The parameters of a `Proxy-Status` header.
+#[derive(Debug, Clone, Copy)]
+pub struct ProxyStatus<'a>(&'a [u8]);
 
 impl<'a> ProxyStatus<'a> {
     /// `None` if another kind of proxy wrote the value.
@@ -17,8 +17,9 @@ impl<'a> ProxyStatus<'a> {
         value.trim_ascii().strip_prefix(b"sealane;").map(ProxyStatus)
     }
 
-    /// Finds the header in the head of an HTTP/1 error or redirect.
-    pub(crate) fn of_http1(status: u16, bytes: &'a [u8]) -> Option<Self> {
+    /// Finds the header in the head of an HTTP/1 response. An authorizer may refuse with a redirect.
+    #[must_use]
+    pub fn of_http1(status: u16, bytes: &'a [u8]) -> Option<Self> {
         if status < 300 {
             return None;
         }
@@ -39,7 +40,19 @@ impl<'a> ProxyStatus<'a> {
         self.0.ends_with(AUTHORIZER_PARAMETER.as_bytes())
     }
 
-    pub(crate) fn details(self) -> Option<String> {
+    fn error_type(self) -> Option<&'a [u8]> {
+        self.0.split(|byte| *byte == b';').next()?.trim_ascii().strip_prefix(b"error=")
+    }
+
+    /// Whether an access policy or a rate limit refused the request.
+    #[must_use]
+    pub fn is_denial(self) -> bool {
+        self.error_type() == Some(b"http_request_denied")
+    }
+
+    /// The cause, as text.
+    #[must_use]
+    pub fn details(self) -> Option<String> {
         Some(String::from_utf8_lossy(self.0.split(|byte| *byte == b'"').nth(1)?).into_owned())
     }
 
@@ -48,7 +61,7 @@ impl<'a> ProxyStatus<'a> {
     pub(crate) fn outcome(self, status: u16, grpc_status: Option<u8>) -> Option<Outcome> {
         let is_rate_limit =
             Outcome::of_response(status, grpc_status) == Outcome::Overload && !self.is_authorizer_refusal();
-        match self.0.split(|byte| *byte == b';').next()?.trim_ascii().strip_prefix(b"error=")? {
+        match self.error_type()? {
             b"http_request_denied" if is_rate_limit => Some(Outcome::Overload),
             b"http_request_denied"
             | b"http_request_error"

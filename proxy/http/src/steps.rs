@@ -132,7 +132,7 @@ pub(crate) fn report_sidecar_error(
     grpc_status: Option<u8>,
 ) -> bool {
     if let Some(outcome) = error.outcome(status, grpc_status) {
-        report(dispatch, RequestEvent::SidecarError(outcome));
+        report(dispatch, RequestEvent::SidecarError(outcome, error));
     }
     if error.is_authorizer_refusal() {
         report(dispatch, RequestEvent::RefusedByAuthorizer);

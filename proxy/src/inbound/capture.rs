@@ -12,6 +12,7 @@ use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::mtls::MtlsMode;
 use crate::context::ProxyContext;
 use crate::inbound::http::HttpHandler;
+use crate::inbound::observe::tap_refused_plaintext;
 use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
@@ -158,6 +159,7 @@ pub(crate) async fn forward_or_reject(
     // Read the policies after the connection is recorded, so that a later change finds and revokes the connection.
     if let Some(why) = check_plaintext(context, from, to.port()) {
         reset_on_drop(&stream);
+        tap_refused_plaintext(context, to, &why);
         return connection.end(ConnectionResult::Refused, why);
     }
     match HttpHandler::of(context, &connection, to, None) {

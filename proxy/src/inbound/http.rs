@@ -17,7 +17,7 @@ mod selector;
 mod upstream;
 
 use super::observe::ObservedStream;
-use super::port_policy::{PolicyScope, PortPolicy};
+use super::port_policy::{PolicyScope, PortPolicy, service_of_port};
 use crate::config::snapshot::Backend;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
@@ -147,8 +147,11 @@ impl HttpHandler {
         match until(upstream::dial(self.application, self.context.mark), wait_client_reset(&stream)).await {
             Ok(Ok(dialled)) => {
                 let no_cluster = CancellationToken::new();
+                let service = service_of_port(&self.context.current.load(), self.application.port());
+                let service = service.filter(|_| self.client.enforcer.probe.is_none());
                 let mut stream = PlaintextStream::new(stream);
-                let stream = &mut ObservedStream::new(&mut stream, &connection, self.application);
+                let stream =
+                    &mut ObservedStream::new(&mut stream, &connection, self.application, service.as_ref());
                 self.serve(stream, dialled, &no_cluster, connection).await;
             }
             Ok(Err(error)) => connection.end(ConnectionResult::Failed, error_text(&error)),

@@ -1,5 +1,7 @@
 //! Counts the HTTP requests in a caller's stream, without changing a byte of it.
 
+use super::port_policy::service_of_port;
+use crate::context::ProxyContext;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::ProxyMetrics;
@@ -8,7 +10,7 @@ use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_balance::outcome::{AttemptEnd, Outcome};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::ClusterName;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_http::Limits;
 use sealane_http::observer::{HttpObserver, ObservedResponse, RequestRecorder};
 use sealane_route::matches::RouteRequest;
@@ -52,7 +54,8 @@ impl RequestRecorder for InboundRecorder {
             is_encrypted: self.caller.is_some(),
             ..EdgeRef::default()
         };
-        if self.metrics.sinks.counts_requests() {
+        // Plaintext requests are seen only on some ports, so their counts would mislead.
+        if self.metrics.sinks.counts_requests() && self.caller.is_some() {
             // A proxy's own error is not the pod's.
             let application =
                 response.proxy_error.is_none().then(|| (self.application.ip(), status.is_pod_failure()));
@@ -66,6 +69,14 @@ impl RequestRecorder for InboundRecorder {
     }
 }
 
+/// Shows taps why a plaintext connection to `application` was refused.
+pub(super) fn tap_refused_plaintext(context: &ProxyContext, application: SocketAddr, reason: &str) {
+    let Some(service) = service_of_port(&context.current.load(), application.port()) else { return };
+    let edge =
+        || context.metrics.requests.edges.service(ConnectionSide::Called, &service).edge(EdgeRef::default());
+    context.metrics.sinks.tap_failed_connection(edge, &application.to_string(), reason);
+}
+
 /// A caller's stream, whose bytes an observer reads too.
 pub(super) struct ObservedStream<'a, S> {
     stream: &'a mut S,
@@ -77,10 +88,16 @@ pub(super) struct ObservedStream<'a, S> {
 
 impl<'a, S> ObservedStream<'a, S> {
     /// Wraps the stream of a connection to `application`. A port that no Service leads to is not observed.
-    pub(super) fn new(stream: &'a mut S, connection: &ConnectionGuard, application: SocketAddr) -> Self {
+    pub(super) fn new(
+        stream: &'a mut S,
+        connection: &ConnectionGuard,
+        application: SocketAddr,
+        plaintext_service: Option<&ServiceKey>,
+    ) -> Self {
         let (metrics, mut observer) = (connection.metrics(), None);
         connection.update(|info| {
-            observer = info.service.as_ref().filter(|_| metrics.sinks.observes_requests()).map(|service| {
+            let service = info.service.as_ref().or(plaintext_service);
+            observer = service.filter(|_| metrics.sinks.observes_requests()).map(|service| {
                 let requests = metrics.requests.edges.service(ConnectionSide::Called, service);
                 let caller = info.cluster.clone().zip(info.peer.clone());
                 let recorder = InboundRecorder {

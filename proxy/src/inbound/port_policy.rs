@@ -58,6 +58,15 @@ impl PolicyScope {
     }
 }
 
+/// The service under which telemetry shows a plaintext call, which names none: the first that leads to the sidecar's port.
+pub(super) fn service_of_port(snapshot: &ConfigSnapshot, port: u16) -> Option<ServiceKey> {
+    let local = snapshot.mesh.as_ref().and_then(|mesh| mesh.ports.get(&port));
+    let services = local.into_iter().chain(snapshot.inbound.values());
+    services
+        .filter(|inbound| inbound.ports.values().flatten().any(|backend| backend.app_port == port))
+        .find_map(|inbound| inbound.service.clone())
+}
+
 /// What applies to the requests to one port.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PortPolicy<'a> {

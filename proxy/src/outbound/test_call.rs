@@ -20,9 +20,10 @@ use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::client::DialError;
 use crate::tls::{self, alert_of, is_cert_rejection};
 use rustls::{AlertDescription, CertificateError};
-use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_core::diagnostics::summary::{CallFailureReason, truncate_text};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::sni::CLUSTERSET_SUFFIX;
+use sealane_http::ProxyStatus;
 use sealane_proto::summary::v1::{Hop, Hops, TestCallFailureReason};
 use sealane_trust::clock;
 use sealane_trust::verify::VerifyError;
@@ -45,6 +46,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest status line that is read.
 const MAX_STATUS_LINE_LEN: usize = 512;
+/// How much of a response head is searched for `Proxy-Status`.
+const MAX_HEAD_LEN: usize = 32 * 1024;
 
 /// The target of a test call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -320,14 +323,22 @@ async fn try_candidates(
         trace.note("application", application, Duration::ZERO);
         close_gracefully(upstream).await;
         return match answer {
-            Some((upstream, took)) => record_response(trace, &upstream, took),
+            Some((head, took)) => record_response(trace, &head, took),
             None => Ok(()),
         };
     }
 }
 
 /// Records the HTTP response as the last step.
-fn record_response(trace: &mut TestCallTrace, line: &str, took: Duration) -> Result<(), TestCallFailed> {
+fn record_response(trace: &mut TestCallTrace, head: &str, took: Duration) -> Result<(), TestCallFailed> {
+    let line = head.lines().next().unwrap_or_default().trim_end();
+    let proxy_status = status_code(line).and_then(|status| ProxyStatus::of_http1(status, head.as_bytes()));
+    let denial = proxy_status.filter(|error| error.is_denial() && status_code(line) != Some(429));
+    if let Some(details) = denial.and_then(ProxyStatus::details) {
+        let why = truncate_text(&format!("the called proxy answered {line}: {details}"));
+        trace.with_reason(TestCallFailureReason::CallerDenied).add("answer", "", took, why);
+        return Err(TestCallFailed);
+    }
     if is_bad(line) {
         let why = match line {
             "" => "the connection closed without a response".to_owned(),
@@ -409,7 +420,7 @@ async fn wait_for_late_refusal(stream: &mut Upstream) -> io::Result<()> {
     }
 }
 
-/// Sends an HTTP GET. Returns the status line and the response time.
+/// Sends an HTTP GET. Returns the response head and the response time.
 async fn get(
     stream: &mut Upstream,
     service: &ServiceKey,
@@ -421,16 +432,27 @@ async fn get(
     let asked = async {
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
-        let mut line = Vec::new();
-        let mut byte = [0u8; 1];
-        while line.len() < MAX_STATUS_LINE_LEN && stream.read(&mut byte).await? > 0 && byte != *b"\n" {
-            line.extend_from_slice(&byte);
-        }
-        io::Result::Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
+        read_head(stream).await
     };
     let silent = || io::Error::new(io::ErrorKind::TimedOut, "the application did not respond within 5 s");
-    let line = timeout(RESPONSE_TIMEOUT, asked).await.map_err(|_| silent())??;
-    Ok((line, began.elapsed()))
+    let head = timeout(RESPONSE_TIMEOUT, asked).await.map_err(|_| silent())??;
+    Ok((head, began.elapsed()))
+}
+
+/// Reads the status line, and the headers too if the response may be a proxy's refusal.
+async fn read_head(stream: &mut Upstream) -> io::Result<String> {
+    let (mut head, mut byte) = (Vec::new(), [0u8; 1]);
+    while head.len() < MAX_STATUS_LINE_LEN && byte != *b"\n" && stream.read(&mut byte).await? > 0 {
+        head.extend_from_slice(&byte);
+    }
+    let status = status_code(String::from_utf8_lossy(&head).trim_end());
+    if byte == *b"\n" && status.is_some_and(|status| status >= 300) {
+        let is_complete = |head: &[u8]| head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n");
+        while head.len() < MAX_HEAD_LEN && !is_complete(&head) && stream.read(&mut byte).await? > 0 {
+            head.extend_from_slice(&byte);
+        }
+    }
+    Ok(String::from_utf8_lossy(&head).into_owned())
 }
 
 fn request(service: &ServiceKey, port: u16, path: &str) -> String {

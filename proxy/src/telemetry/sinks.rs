@@ -80,6 +80,7 @@ impl RequestDetail {
 
     /// Records that the current attempt has ended, and that another follows.
     pub(crate) fn record_retry(&mut self, status: RequestStatus, address: String) {
+        self.reason.clear();
         self.retried.push(RetriedAttempt { ended: SystemTime::now(), status, address });
     }
 }

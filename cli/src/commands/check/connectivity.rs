@@ -212,6 +212,11 @@ fn hint(failure: TestCallFailure<'_>) -> Option<String> {
              another pod has this address now"
                 .to_owned()
         }
+        TestCallFailureReason::CallerDenied if failure.step == TestCallStep::Answer => {
+            "the request reached the called proxy, where an AccessPolicy refused it. A test request has no token and no \
+             cookie, so a 401 or a login redirect is expected: use --http with a path that needs no login, or leave it out"
+                .to_owned()
+        }
         TestCallFailureReason::CallerDenied => {
             "the called side denied this caller, probably by an AccessPolicy: `sealane explain` names the policy, and the \
              callers that it denied"
@@ -306,6 +311,13 @@ mod tests {
         assert!(hint_for(refused).contains("compare their clocks"));
         let wrong_peer = "the peer is spiffe://west.test/ns/shop/sa/cart, which is not accepted here";
         assert!(hint_for(wrong_peer).contains("serviceAccountName"));
+    }
+
+    #[test]
+    fn refused_test_request_does_not_blame_the_application() {
+        let hops = [hop("answer", Some("the called proxy answered HTTP/1.1 401 Unauthorized"))];
+        let failure = TestCallFailure::find(&hops, Some(TestCallFailureReason::CallerDenied)).unwrap();
+        assert!(hint(failure).unwrap().contains("A test request has no token"));
     }
 
     #[test]

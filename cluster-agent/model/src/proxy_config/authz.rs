@@ -1,12 +1,13 @@
 //! Converts access policies for proxies, and parses their reports of denied callers.
 
+use super::DenialDetail;
 use crate::index::policy::PodMtlsMode;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{Wire, field};
 use sealane_proto::required_features;
 use sealane_route::access::{
-    AccessPolicy, AccessRule, AccessTable, Authorizer, AuthorizerProtocol, PolicyMode, TokenRule,
+    AccessPolicy, AccessRule, AccessTable, Authorizer, AuthorizerProtocol, DenialCause, PolicyMode, TokenRule,
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -110,6 +111,9 @@ pub struct DeniedCalls {
     pub caller: String,
     /// The policy, as `namespace/name`; empty if `reason` is set.
     pub policy: String,
+    /// The rule and the cause.
+    #[serde(flatten)]
+    pub detail: DenialDetail,
     /// Whether the calls were allowed because the policy is in audit mode.
     pub passed: bool,
     /// The number of denied calls.
@@ -133,6 +137,7 @@ pub fn parse_denied_calls(
             service: service.map(|service| service.to_string()),
             caller: calls.caller.chars().take(MAX_REPORTED_NAME_LEN).collect(),
             policy: policy(&calls.policy)?,
+            detail: DenialDetail { rule: calls.rule, cause: DenialCause::from_code(&calls.cause) },
             passed: calls.passed,
             calls: calls.calls,
             last_ms: calls.last_ms,
@@ -181,6 +186,8 @@ mod tests {
         let calls = |policy: &str| wire::JudgedCalls {
             caller: "spiffe://east.fed/ns/shop/sa/web".to_owned(),
             policy: policy.to_owned(),
+            rule: Some(3),
+            cause: "deny_rule".to_owned(),
             calls: 2,
             last_ms: 7,
             ..Default::default()
@@ -190,6 +197,7 @@ mod tests {
             service: None,
             caller: "spiffe://east.fed/ns/shop/sa/web".to_owned(),
             policy: "shop/a".to_owned(),
+            detail: DenialDetail { rule: Some(3), cause: Some(DenialCause::DenyRule) },
             passed: false,
             calls: 2,
             last_ms: 7,

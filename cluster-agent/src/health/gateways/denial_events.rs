@@ -94,6 +94,7 @@ mod tests {
             service: Some("shop/cart".to_owned()),
             caller: caller.to_owned(),
             policy: String::new(),
+            detail: Default::default(),
             passed: false,
             calls: 1,
             last_ms,

@@ -2,6 +2,7 @@ use super::*;
 use sealane_agent_model::index::{IndexChange, IndexedObject, PodInfo};
 use sealane_agent_model::proxy_config::DeniedCalls;
 use sealane_agent_model::proxy_config::testing::{catalog, name, pod, shard};
+use sealane_route::access::{AccessPolicy, DenialCause};
 use serde_json::{Value, json};
 
 const WEB: &str = "spiffe://east.fed/ns/shop/sa/web";
@@ -28,6 +29,7 @@ fn denied_calls(service: Option<&str>, caller: &str, policy: &str, passed: bool)
         service: service.map(str::to_owned),
         caller: caller.to_owned(),
         policy: policy.to_owned(),
+        detail: DenialDetail::default(),
         passed,
         calls: 1,
         last_ms: 1,
@@ -90,6 +92,48 @@ fn denied_callers_are_listed_with_reason_before_the_policies() {
             .to_owned(),
     ];
     assert_eq!(lines_for_cart(&index, &[proxy("sidecar", Some("shop/a"), sidecar)], NOW), expected);
+}
+
+#[test]
+fn refusals_name_their_rule_and_cause() {
+    let spec = json!({ "rules": [{ "namespaces": ["billing"] }] });
+    let index = index(&[("shop", "cart", spec)]);
+    let denied = |service, caller, rule, code, passed| DeniedCalls {
+        detail: DenialDetail { rule, cause: DenialCause::from_code(code) },
+        ..denied_calls(service, caller, "shop/cart", passed)
+    };
+    let calls = vec![
+        denied(None, "10.0.0.9", Some(0), "deny_rule", false),
+        denied(Some("shop/cart"), WEB, None, "no_rule", false),
+        denied(Some("shop/cart"), WEB, Some(1), "token_expired", false),
+        denied(Some("shop/cart"), WEB, Some(2), "authorizer_failed", false),
+        denied(Some("shop/cart"), WEB, Some(0), "deny_rule", true),
+    ];
+    let expected = [
+        "refused calls of 10.0.0.9 (plaintext): shop/cart rules[0]: a deny rule matches",
+        &format!(
+            "refused calls of {WEB}: shop/cart rules[1]: the token has expired; shop/cart rules[2]: the authorizer failed"
+        ),
+        &format!("refused {WEB}: no rule of shop/cart named it"),
+        &format!("would refuse calls of {WEB}: shop/cart rules[0]: a deny rule matches (Audit)"),
+        "these AccessPolicies apply: shop/cart",
+    ];
+    assert_eq!(lines_for_cart(&index, &[proxy("sidecar", Some("shop/a"), calls)], NOW), expected);
+}
+
+#[test]
+fn policies_that_are_no_allowlists_are_marked() {
+    let index = index(&[("shop", "cart", json!({}))]);
+    let suffix = |ports| {
+        let rules = vec![AccessRule { ports, ..AccessRule::deny_all() }];
+        let access = AccessPolicy { name: String::new(), mode: PolicyMode::Enforce, rules };
+        let (_, empty) = index.policies.iter().next().unwrap();
+        policy_suffix(&IndexedPolicy { access: Some(Arc::new(access)), ..IndexedPolicy::clone(empty) })
+    };
+    assert_eq!(
+        [vec![80], vec![]].map(suffix),
+        [" (only deny rules)", " (invalid, so it refuses every caller)"]
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Call counts are omitted and times are rounded, so a caller that calls constantly causes only one ConfigMap write per
 //! [`TIME_ROUNDING_PERIOD_MS`].
 
-use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus, RuleVersion};
+use sealane_agent_model::proxy_config::{DenialDetail, DeniedCalls, ProxyStatus, RuleVersion};
 use sealane_core::time::Millis;
 use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
 use sealane_proto::required_features;
@@ -45,6 +45,8 @@ struct ReportedCall {
     passed: bool,
     caller: String,
     policy: String,
+    #[serde(flatten)]
+    detail: DenialDetail,
     service: Option<String>,
     reason: Option<String>,
     /// The pod of the reporting proxy.
@@ -157,6 +159,7 @@ impl ReportedCall {
             passed: denied.passed,
             caller: denied.caller.clone(),
             policy: denied.policy.clone(),
+            detail: denied.detail,
             service: denied.service.clone(),
             reason: denied.reason.clone(),
             pod: proxy.pod.clone(),
@@ -166,8 +169,8 @@ impl ReportedCall {
     }
 
     fn into_proxy_status(self) -> ProxyStatus {
-        let ReportedCall { passed, caller, policy, service, reason, pod, gateway, last_ms } = self;
-        let denied = DeniedCalls { service, caller, policy, passed, calls: 1, last_ms, reason };
+        let ReportedCall { passed, caller, policy, detail, service, reason, pod, gateway, last_ms } = self;
+        let denied = DeniedCalls { service, caller, policy, detail, passed, calls: 1, last_ms, reason };
         ProxyStatus { judged: vec![denied], ..proxy(gateway, pod) }
     }
 }
@@ -202,7 +205,16 @@ pub(super) mod tests {
 
     fn denied_calls(caller: &str, passed: bool, calls: u64, last_ms: u64) -> DeniedCalls {
         let (service, policy) = (Some("shop/cart".to_owned()), "shop/cart".to_owned());
-        DeniedCalls { service, caller: caller.to_owned(), policy, passed, calls, last_ms, reason: None }
+        DeniedCalls {
+            service,
+            caller: caller.to_owned(),
+            policy,
+            detail: DenialDetail::default(),
+            passed,
+            calls,
+            last_ms,
+            reason: None,
+        }
     }
 
     fn sidecar(denied: Vec<DeniedCalls>) -> ProxyStatus {
@@ -251,6 +263,20 @@ pub(super) mod tests {
             read_reports(text, "agent-0", NOW.plus(MAX_REPORT_AGE_MS + 1)).is_empty(),
             "the replica is gone"
         );
+    }
+
+    #[test]
+    fn rule_and_cause_are_optional_fields_of_the_released_format() {
+        let report = |fields: &str| {
+            let rest = r#""service":"shop/cart","reason":null,"pod":"shop/a","gateway":false,"last_ms":0"#;
+            let call = format!(r#"{{"passed":false,"caller":"a","policy":"shop/cart",{fields}{rest}}}"#);
+            format!(r#"{{"at_ms":{},"calls":[{call}],"uncaptured":[]}}"#, NOW.0)
+        };
+        let rewritten = |fields| write(read_reports(report(fields), "agent-0", NOW).iter(), NOW);
+        for fields in ["", r#""rule":0,"cause":"token_expired","#] {
+            assert_eq!(rewritten(fields), report(fields));
+        }
+        assert_eq!(rewritten(r#""rule":1,"cause":"of_a_newer_version","#), report(r#""rule":1,"#));
     }
 
     #[test]

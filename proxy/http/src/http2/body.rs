@@ -7,6 +7,7 @@ use super::frame_size::FrameSizer;
 use super::grpc_message::MessageTracker;
 use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
+use crate::event::RequestEvent;
 use crate::identity_header::remove_forged;
 use crate::limits::PeerBucket;
 use crate::mirror::MirrorSender;
@@ -15,7 +16,6 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, Request};
-use sealane_balance::outcome::Outcome;
 use std::task::{Context, Poll, ready};
 
 /// While data waits, credit goes back in steps of at least this size. Servers count small WINDOW_UPDATE frames as overhead.
@@ -29,9 +29,14 @@ pub(super) fn grpc_status(headers: &HeaderMap) -> Option<u8> {
     headers.get(&GRPC_STATUS)?.to_str().ok()?.parse().ok()
 }
 
-/// The meaning of a response head, if it is an error of the called sidecar.
-pub(super) fn sidecar_error(headers: &HeaderMap, status: u16, grpc_status: Option<u8>) -> Option<Outcome> {
-    ProxyStatus::of_http2(headers, status, grpc_status)?.outcome(status, grpc_status)
+/// The event for a response head, if it is an error of the called sidecar.
+pub(super) fn sidecar_error(
+    headers: &HeaderMap,
+    status: u16,
+    grpc_status: Option<u8>,
+) -> Option<RequestEvent<'_>> {
+    let error = ProxyStatus::of_http2(headers, status, grpc_status)?;
+    Some(RequestEvent::SidecarError(error.outcome(status, grpc_status)?, error))
 }
 
 /// Why a body cannot be forwarded.

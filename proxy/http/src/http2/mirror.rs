@@ -73,8 +73,8 @@ async fn send_body(copy: &MirrorReceiver, send: &mut SendStream<Bytes>) -> Optio
 
 async fn discard_response(response: ResponseFuture, dispatch: &mut impl Dispatch) -> Result<(), h2::Error> {
     let (head, mut body) = response.await?.into_parts();
-    if let Some(outcome) = sidecar_error(&head.headers, head.status.as_u16(), grpc_status(&head.headers)) {
-        report(dispatch, RequestEvent::SidecarError(outcome));
+    if let Some(event) = sidecar_error(&head.headers, head.status.as_u16(), grpc_status(&head.headers)) {
+        report(dispatch, event);
     }
     report(dispatch, RequestEvent::Response(head.status.as_u16()));
     while let Some(data) = body.data().await {

@@ -64,6 +64,11 @@ impl OutboundRecorder {
             }
             RequestEvent::Retried(_) => self.on_retry(selector),
             RequestEvent::Response(_) => self.has_response = true,
+            RequestEvent::SidecarError(_, error) => {
+                if let Some(detail) = &mut self.detail {
+                    detail.reason = error.details().unwrap_or_default();
+                }
+            }
             // No response of the proxy follows, because the application's has begun.
             RequestEvent::Aborted(error) if self.has_response && error.kind() == ProxyErrorKind::Timeout => {
                 self.on_error(client, error, selector.choice_of(self.target));

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 mod authorizers;
 mod balancing;
+mod denial_reasons;
 mod http1;
 mod http2;
 mod identity_header;

@@ -94,13 +94,13 @@ impl ActiveTap {
         // A plaintext caller has no identity, so it is never the wanted one.
         let is_anonymous = edge.side == ConnectionSide::Called && !edge.is_encrypted;
         let is_request = || {
-            (!is_anonymous || filter.from_cluster.is_empty() && filter.from_workload.is_empty())
-                && (filter.method.is_empty() || filter.method == detail.method)
+            (filter.method.is_empty() || filter.method == detail.method)
                 && detail.path.starts_with(&filter.path_prefix)
                 && filter.status.is_none_or(|wanted| wanted == u32::from(status.http))
         };
         (edge.service == self.service || edge.backend == self.service)
             && wanted.into_iter().zip(ends(cluster, request)).all(is_among)
+            && (!is_anonymous || filter.from_cluster.is_empty() && filter.from_workload.is_empty())
             && (!filter.failures_only || request.is_failure())
             && (detail.method.is_empty() || is_request())
     }

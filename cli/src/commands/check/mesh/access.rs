@@ -6,7 +6,7 @@ use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::identity::SpiffeId;
 use sealane_core::node_mode::NODE_PROXY;
-use sealane_route::access::{AccessDecision, CallerIdentity, Denial, PolicyMode};
+use sealane_route::access::{AccessDecision, CallerIdentity, Denial, DenialCause, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The port to evaluate for a pod without known ports. Only a rule without `ports` matches it.
@@ -17,8 +17,8 @@ pub(super) fn check(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
 }
 
 fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
-    // The refused callers, by called workload, policies and ports.
-    let mut refused: BTreeMap<(&str, String, Vec<u16>), BTreeSet<&str>> = BTreeMap::new();
+    // The refused callers, by called workload, denials and ports.
+    let mut refused: BTreeMap<(&str, Vec<Denial>, Vec<u16>), BTreeSet<&str>> = BTreeMap::new();
     for (called, callers) in cluster.meshed_calls() {
         let access = cluster.index.access_to(&called.namespace, Some(&called.pod));
         if access.mode() != Some(PolicyMode::Enforce) {
@@ -37,31 +37,56 @@ fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
         for caller in callers {
             let Some(account) = &caller.pod.account else { continue };
             let identity = CallerIdentity::new(&SpiffeId::workload(domain, &caller.namespace, account), name);
-            let denial = |port: &u16| match access.decide(&identity, *port) {
-                AccessDecision::Denied(denials) => Some((*port, Denial::join(&denials))),
-                AccessDecision::Allowed | AccessDecision::Audited(_) => None,
-            };
-            let (ports, names): (Vec<u16>, Vec<String>) = ports.iter().filter_map(denial).unzip();
-            if let Some(names) = names.first() {
-                refused.entry((&called.name, names.clone(), ports)).or_default().insert(&caller.name);
+            let mut denied_ports: BTreeMap<Vec<Denial>, Vec<u16>> = BTreeMap::new();
+            for &port in &ports {
+                if let AccessDecision::Denied(denials) = access.decide(&identity, port) {
+                    denied_ports.entry(denials).or_default().push(port);
+                }
+            }
+            for (denials, ports) in denied_ports {
+                refused.entry((&called.name, denials, ports)).or_default().insert(&caller.name);
             }
         }
     }
-    let checks = refused.into_iter().map(|((called, policies, ports), callers)| {
+    let checks = refused.into_iter().map(|((called, denials, ports), callers)| {
+        let policies = Denial::join(&denials);
         let at = if ports == [UNKNOWN_PORT] { String::new() } else { format!(" on port {}", join(ports)) };
         CheckResult::warning(
             format!("AccessPolicy {policies} would refuse calls to {called}{at} from: {}", join(callers)),
-            "add a rule for each workload that makes such calls. To find them, set mode: Audit first",
+            advice(&denials),
         )
     });
     checks.collect()
 }
 
+fn advice(denials: &[Denial]) -> &'static str {
+    let has = |cause: DenialCause| denials.iter().any(|denial| denial.cause == cause);
+    if has(DenialCause::InvalidPolicy) {
+        "correct the policy: it is invalid, so it refuses every caller"
+    } else if has(DenialCause::DenyRule) {
+        "if these workloads need access, narrow the deny rule or give it an exception. No allow rule overrides it"
+    } else {
+        "add a rule for each workload that makes such calls. To find them, set mode: Audit first"
+    }
+}
+
 fn refused_plaintext_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
-    let mut strict: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
+    // The called workloads, by the setting that refuses their callers, and the field that audits it.
+    let mut refusing: BTreeMap<(String, &str), BTreeSet<&str>> = BTreeMap::new();
     for called in cluster.own_workloads().filter(|called| called.calls_through_mesh()) {
         if let Some((policy, PodMtlsMode::Strict)) = cluster.index.mtls_of(&called.namespace, &called.pod) {
-            strict.entry(policy).or_default().insert(&called.name);
+            let setting = format!("mtls: Strict in AccessPolicy {policy}");
+            refusing.entry((setting, "mtls")).or_default().insert(&called.name);
+            continue;
+        }
+        // A caller without an identity matches every denied identity.
+        let access = cluster.index.access_to(&called.namespace, Some(&called.pod));
+        let ports = called.ports.keys().copied().chain(called.ports.is_empty().then_some(UNKNOWN_PORT));
+        for port in ports.filter(|port| called.is_meshed_port(*port)) {
+            if let AccessDecision::Denied(denials) = access.decide_plaintext(port) {
+                let setting = format!("AccessPolicy {}", Denial::join(&denials));
+                refusing.entry((setting, "mode")).or_default().insert(&called.name);
+            }
         }
     }
     // The namespace's own workloads come first, because they are the likeliest callers.
@@ -72,13 +97,10 @@ fn refused_plaintext_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
     let plaintext: BTreeSet<_> =
         plaintext.map(|caller| (caller.namespace != cluster.namespace, &caller.name)).collect();
     let callers: TruncatedList = plaintext.into_iter().map(|(_, name)| name).collect();
-    let checks = strict.into_iter().filter(|_| !callers.is_empty()).map(|(policy, called)| {
+    let checks = refusing.into_iter().filter(|_| !callers.is_empty()).map(|((setting, field), called)| {
         CheckResult::warning(
-            format!(
-                "mtls: Strict in AccessPolicy {policy} would refuse plaintext calls to {} from: {callers}",
-                join(called)
-            ),
-            "mesh the workloads that make such calls. To find them, set mtls: Audit first",
+            format!("{setting} would refuse plaintext calls to {} from: {callers}", join(called)),
+            format!("mesh the workloads that make such calls. To find them, set {field}: Audit first"),
         )
     });
     checks.collect()

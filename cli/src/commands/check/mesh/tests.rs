@@ -147,6 +147,19 @@ fn enforced_policy_names_refused_callers_by_port() {
 }
 
 #[test]
+fn deny_rule_refuses_the_named_callers_and_plaintext_ones() {
+    let rules = json!([{"deny": {"namespaces": ["billing"], "ports": [9090]}}]);
+    let spec = json!({"podSelector": {"matchLabels": {"app": "cart"}}, "rules": rules});
+    let mut cluster = shop();
+    cluster.add_access_policy(&policy("shop", spec)).unwrap();
+    let expected = [
+        (Warning, "shop/p rules[0] would refuse calls to shop/cart on port 9090 from: billing/report"),
+        (Warning, "shop/p rules[0] would refuse plaintext calls to shop/cart from: billing/cron"),
+    ];
+    assert_group(&cluster, "access policies", &expected);
+}
+
+#[test]
 fn outbound_calls_and_plaintext_callers_are_checked() {
     let mut cluster = shop();
     cluster.add_access_policy(&policy("billing", json!({"rules": [{"identities": ["*/sa/web"]}]}))).unwrap();

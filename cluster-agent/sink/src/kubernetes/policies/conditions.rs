@@ -5,7 +5,7 @@ use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::index::{
     ClusterIndex, IndexedPolicy, OPEN_PORTS, PodInfo, PolicyKey, SidecarBypass,
 };
-use sealane_agent_model::proxy_config::{DeniedCalls, OutdatedProxies, ProxyStatus};
+use sealane_agent_model::proxy_config::{DenialDetail, DeniedCalls, OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::name::PodKey;
 use sealane_route::access::{AccessPolicy, PolicyMode, PortSet, RuleOverlap};
@@ -25,17 +25,17 @@ pub(super) struct DesiredPolicyStatus {
 /// The callers that an AccessPolicy denied, and those that it would deny but let through in audit mode.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct DeniedCallers {
-    pub(super) refused: BTreeSet<String>,
-    pub(super) audited: BTreeSet<String>,
+    pub(super) refused: BTreeMap<String, BTreeSet<DenialDetail>>,
+    pub(super) audited: BTreeMap<String, BTreeSet<DenialDetail>>,
 }
 
 /// The callers that proxies report, by the policy's `namespace/name`.
 pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeMap<String, DeniedCallers> {
     let mut all: BTreeMap<String, DeniedCallers> = BTreeMap::new();
-    for DeniedCalls { policy, caller, passed, .. } in proxies.flat_map(|proxy| &proxy.judged) {
+    for DeniedCalls { policy, caller, detail, passed, .. } in proxies.flat_map(|proxy| &proxy.judged) {
         let callers = all.entry(policy.clone()).or_default();
         let callers = if *passed { &mut callers.audited } else { &mut callers.refused };
-        callers.insert(caller.clone());
+        callers.entry(caller.clone()).or_default().insert(*detail);
     }
     all
 }
@@ -307,16 +307,27 @@ pub(super) fn refused(callers: &DeniedCallers) -> ConditionDraft {
         return ConditionDraft::new(CALLERS_REFUSED_CONDITION, "False", "NoCallers", message.to_owned());
     }
     let reasons: Vec<&str> = groups.iter().map(|(reason, ..)| *reason).collect();
+    let describe = |(caller, details): (&String, &BTreeSet<DenialDetail>)| {
+        let causes: TruncatedList = details.iter().filter(|detail| !detail.is_unmatched()).collect();
+        if causes.is_empty() { caller.clone() } else { format!("{caller} ({causes})") }
+    };
     let mut parts: Vec<String> = groups
         .iter()
-        .map(|(_, what, callers)| format!("{what}: {}", callers.iter().collect::<TruncatedList>()))
+        .map(|(_, what, callers)| {
+            format!("{what}: {}", callers.iter().map(describe).collect::<TruncatedList>())
+        })
         .collect();
-    let is_known = |caller: &String| caller.starts_with("spiffe://");
-    let all = || refused.iter().chain(audited);
-    if all().any(is_known) {
+    let all = || {
+        refused.iter().chain(audited).flat_map(|(caller, details)| {
+            details.iter().map(|detail| (caller.starts_with("spiffe://"), *detail))
+        })
+    };
+    let advice: BTreeSet<_> = all().filter_map(|(_, detail)| detail.advice()).collect();
+    parts.extend(advice.into_iter().map(str::to_owned));
+    if all().any(|(has_identity, detail)| has_identity && detail.is_unmatched()) {
         parts.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
     }
-    if !all().all(is_known) {
+    if all().any(|(has_identity, detail)| !has_identity && detail.depends_on_identity()) {
         parts.push(
             "an address means a plaintext caller: give its pod the label sealane.dev/mesh=sidecar or node"
                 .to_owned(),

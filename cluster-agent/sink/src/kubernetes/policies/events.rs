@@ -148,7 +148,8 @@ mod tests {
             IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
         index.apply(IndexChange::Put(IndexedObject::Policy(key.clone(), policy)));
         let callers = |caller: &str| {
-            let callers = DeniedCallers { refused: [caller.to_owned()].into(), ..DeniedCallers::default() };
+            let refused = [(caller.to_owned(), [Default::default()].into())].into();
+            let callers = DeniedCallers { refused, ..DeniedCallers::default() };
             BTreeMap::from([("shop/all".to_owned(), callers.clone()), ("shop/gone".to_owned(), callers)])
         };
         let (mut last_events, start) = (LastPolicyEvents::new(), Instant::now());

@@ -137,10 +137,31 @@ fn invalid_policy_is_not_accepted() {
 }
 
 #[test]
+fn advice_fits_the_cause_of_a_refusal() {
+    let message = |caller: &str, cause: &str| {
+        let detail = serde_json::from_value(json!({ "rule": 1, "cause": cause })).unwrap();
+        refused(&DeniedCallers {
+            refused: [(caller.to_owned(), [detail].into())].into(),
+            ..DeniedCallers::default()
+        })
+        .message
+    };
+    assert_eq!(message("10.0.0.9", "token_expired"), "refused: 10.0.0.9 (rules[1]: the token has expired)");
+    assert_eq!(
+        message("spiffe://a/b", "deny_rule"),
+        "refused: spiffe://a/b (rules[1]: a deny rule matches); no allow rule overrides a deny rule: narrow it, or give it an exception"
+    );
+    assert!(message("spiffe://a/b", "authorizer_failed").ends_with("answers within its timeout"));
+}
+
+#[test]
 fn policy_lists_some_denied_callers_with_advice() {
     let identity = |n: usize| format!("spiffe://east.fed/ns/shop/sa/web-{n}");
-    let callers =
-        DeniedCallers { refused: (0..7).map(identity).collect(), audited: ["10.0.0.9".to_owned()].into() };
+    let unmatched = |caller: String| (caller, BTreeSet::from([DenialDetail::default()]));
+    let callers = DeniedCallers {
+        refused: (0..7).map(identity).map(unmatched).collect(),
+        audited: [unmatched("10.0.0.9".to_owned())].into(),
+    };
     let draft = refused(&callers);
     let named = (0..5).map(identity).collect::<Vec<_>>().join(", ");
     let message = format!(
