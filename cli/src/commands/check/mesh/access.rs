@@ -18,7 +18,7 @@ pub(super) fn check(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
 
 fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
     // The refused callers, by called workload, denials and ports.
-    let mut refused: BTreeMap<(&str, Vec<Denial>, Vec<u16>), BTreeSet<&str>> = BTreeMap::new();
+    let mut refused: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
     for (called, callers) in cluster.meshed_calls() {
         let access = cluster.index.access_to(&called.namespace, Some(&called.pod));
         if access.mode() != Some(PolicyMode::Enforce) {
