@@ -5,6 +5,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod ext_authz;
+pub(crate) mod key_sets;
 pub(crate) mod mtls;
 pub(crate) mod peer;
 pub(crate) mod pod_access;

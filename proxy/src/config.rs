@@ -3,7 +3,6 @@
 pub(crate) mod app_protocol;
 pub(crate) mod builder;
 pub(crate) mod items;
-pub(crate) mod key_sets;
 pub(crate) mod persist;
 pub(crate) mod remote_endpoints;
 pub(crate) mod rollback_guard;

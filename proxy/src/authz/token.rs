@@ -6,7 +6,7 @@
 
 mod cache;
 
-use crate::config::key_sets::KeyStore;
+use crate::authz::key_sets::KeyStore;
 use cache::{CachedToken, TokenCache};
 use sealane_core::time::Millis;
 use sealane_http::PeerBucket;

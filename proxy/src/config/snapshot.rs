@@ -9,13 +9,13 @@ pub(crate) mod local;
 pub(crate) mod request_balancer;
 pub(crate) mod routing;
 
+use crate::authz::key_sets::KeyStore;
 use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimit;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
-use crate::config::key_sets::KeyStore;
 use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;

@@ -5,11 +5,11 @@
 
 use super::protected_headers::ProtectedHeaders;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
+use crate::authz::key_sets::KeyStore;
 use crate::authz::mtls::MtlsMode;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimiter;
 use crate::authz::token::RequestToken;
-use crate::config::key_sets::KeyStore;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
