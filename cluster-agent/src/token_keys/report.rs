@@ -1,8 +1,8 @@
 //! Reports failing key fetches to the log and to the servers. A cluster without Kubernetes has no conditions to show them.
 
-use crate::uplink::AccessLines;
 use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::token_keys::{KeySetStatuses, key_errors};
+use sealane_core::name::ServiceKey;
 use sealane_runtime::watch_ext::{next_change, send_if_changed};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct KeyErrorReport {
     /// One line for each affected policy, for `sealane status`.
     pub(crate) policies: Vec<String>,
     /// The same lines for the exports that these policies apply to, for `sealane explain`.
-    pub(crate) exports: AccessLines,
+    pub(crate) exports: Vec<(ServiceKey, String)>,
 }
 
 impl KeyErrorReport {
@@ -38,7 +38,7 @@ impl KeyErrorReport {
         if lines.is_empty() {
             return KeyErrorReport::default();
         }
-        let mut exports = AccessLines::new();
+        let mut exports = Vec::new();
         for (service, shard) in catalog.shards.iter() {
             let policies = shard.backends.values().flat_map(|backend| backend.access.policies());
             let own: BTreeSet<_> = policies.filter_map(|policy| lines.get(&policy.name)).collect();
