@@ -40,8 +40,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use upstreams::{ClientUpstreams, Upstream};
 
-/// How long a closing connection discards what the client still sends.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a closing connection discards what the client still sends. Some clients read a refusal only after their upload.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to do with the client's connection at the end.
 pub enum ConnectionEnd {

@@ -34,15 +34,20 @@ pub(crate) fn poll_append(
     })
 }
 
-/// Reads and discards bytes until EOF.
-pub(crate) async fn discard_to_end(client: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    let mut read = |cx: &mut Context<'_>| {
+/// Reads once and discards the bytes, without a buffer of its own. Returns their number.
+pub(crate) async fn discard(client: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
+    poll_fn(|cx| {
         READ_BUFFER.with_borrow_mut(|space| {
             let mut space = ReadBuf::new(space);
             Pin::new(&mut *client).poll_read(cx, &mut space).map_ok(|()| space.filled().len())
         })
-    };
-    while poll_fn(&mut read).await? > 0 {}
+    })
+    .await
+}
+
+/// Discards everything until the peer closes.
+pub(crate) async fn discard_to_end(client: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    while discard(client).await? > 0 {}
     Ok(())
 }
 
