@@ -170,7 +170,10 @@ fn lines(index: &ClusterIndex, catalog: &LocalCatalog, calls: &RecentDenials) ->
     if index.policies.is_empty() {
         return callers;
     }
+    let service_ports = index.denied_service_ports();
     for (service, shard) in catalog.shards.iter() {
+        let mistake = service_ports.iter().find(|found| found.service == *service);
+        policies.extend(mistake.map(|found| (service.clone(), found.to_string())));
         let found = ServiceAccessSummary::of(index, service, shard, calls);
         callers.extend(found.callers().into_iter().map(|line| (service.clone(), line)));
         policies.extend(found.policies().into_iter().map(|line| (service.clone(), line)));

@@ -11,6 +11,7 @@ mod key_source;
 mod raw;
 mod rule;
 mod selector;
+mod service_ports;
 mod subject;
 mod token;
 
@@ -20,6 +21,7 @@ pub use invalid::resembles_deny_key;
 pub use key_source::KeySource;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
+pub use service_ports::DeniedServicePort;
 pub use subject::PolicySubject;
 
 use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};

@@ -1,7 +1,7 @@
 //! Computes the status conditions of each AccessPolicy. Pure.
 
 use sealane_agent_model::desired::{ConditionDraft, shorten};
-use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_agent_model::index::policy::{DeniedServicePort, PodMtlsMode};
 use sealane_agent_model::index::{
     ClusterIndex, IndexedPolicy, OPEN_PORTS, PodInfo, PolicyKey, SidecarBypass,
 };
@@ -60,6 +60,8 @@ struct EnforcementGaps {
     probed: TruncatedList,
     /// Pods whose proxy is too old for the policy's rules.
     outdated: TruncatedList,
+    /// The first deny rule that names a Service's port instead of the pod's.
+    service_port: Option<DeniedServicePort>,
     /// For a policy with `http` rules: the policies that select one of its pods too.
     neighbours: BTreeSet<PolicyKey>,
 }
@@ -107,8 +109,10 @@ pub(super) fn desired_statuses(
 ) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
     let gaps = gaps(index, uncaptured, outdated);
     let no_callers = DeniedCallers::default();
+    let service_ports = index.denied_service_ports();
     let wanted = index.policies.iter().map(|(key, policy)| {
-        let gaps = gaps.get(key).cloned().unwrap_or_default();
+        let mut gaps = gaps.get(key).cloned().unwrap_or_default();
+        gaps.service_port = service_ports.iter().find(|found| found.policy == *key).cloned();
         let callers = callers.get(&key.to_string()).unwrap_or(&no_callers);
         let mut drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
         let with_http_rules = policy.access.as_deref().filter(|access| access.has_http_rules());
@@ -192,6 +196,7 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
         let message = "spec.mode is Audit: callers that the rules would refuse are allowed and reported";
         why.push(("Audit", message.to_owned()));
     }
+    why.extend(gaps.service_port.as_ref().map(|found| ("DenyOnServicePort", found.to_string())));
     why.extend(bypasses(gaps));
     if !gaps.outdated.is_empty() {
         let effect =
