@@ -13,6 +13,7 @@ use sealane_core::time::Millis;
 use sealane_route::access::{AccessRule, PolicyMode, RuleOverlap};
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -96,7 +97,9 @@ struct PolicyDenial {
     detail: DenialDetail,
 }
 
-type DeniedCallerMap = BTreeMap<DeniedCaller, BTreeSet<PolicyDenial>>;
+/// Each caller's denials with their times, the newest first: a long line is truncated, and must keep the current cause.
+type DeniedCallerMap = BTreeMap<DeniedCaller, BTreeSet<TimedDenial>>;
+type TimedDenial = (Reverse<u64>, PolicyDenial);
 
 /// The denials that proxies reported recently.
 #[derive(Debug, Default)]
@@ -135,7 +138,7 @@ impl RecentDenials {
                 };
                 let caller = DeniedCaller { audited: denied.passed, name: denied.caller.clone() };
                 let denial = PolicyDenial { policy: denied.policy.clone(), detail: denied.detail };
-                callers.or_default().entry(caller).or_default().insert(denial);
+                callers.or_default().entry(caller).or_default().insert((Reverse(denied.last_ms), denial));
             }
         }
         calls
@@ -219,16 +222,17 @@ impl<'a> ServiceAccessSummary<'a> {
             applying.into_iter().map(|(key, policy)| (key.to_string(), policy)).collect();
         // Drop reported denials by AccessPolicies that do not exist or no longer apply to this service.
         callers.retain(|_, policies| {
-            policies.retain(|denial| applying.contains_key(denial.policy.as_str()));
+            policies.retain(|(_, denial)| applying.contains_key(denial.policy.as_str()));
             !policies.is_empty()
         });
         ServiceAccessSummary { applying, callers, outdated }
     }
 
     /// One line for the caller's calls that a rule refused, and one for those that no allow rule matched.
-    fn describe(&self, caller: &DeniedCaller, denials: &BTreeSet<PolicyDenial>) -> Vec<String> {
-        let (unmatched, others): (Vec<_>, Vec<_>) =
-            denials.iter().partition(|denial| denial.detail.is_unmatched());
+    fn describe(&self, caller: &DeniedCaller, denials: &BTreeSet<TimedDenial>) -> Vec<String> {
+        let mut seen = BTreeSet::new();
+        let distinct = denials.iter().map(|(_, denial)| denial).filter(|denial| seen.insert(*denial));
+        let (unmatched, others): (Vec<_>, Vec<_>) = distinct.partition(|denial| denial.detail.is_unmatched());
         let policies: BTreeSet<&str> = unmatched.iter().map(|denial| denial.policy.as_str()).collect();
         let tables = policies.iter().filter_map(|name| self.applying.get(*name)?.access.as_deref());
         let has_http_allow =

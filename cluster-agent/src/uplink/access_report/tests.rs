@@ -234,3 +234,17 @@ fn http_rules_add_outdated_proxies_and_broader_rules() {
     ];
     assert_eq!(lines_for_cart(&index, &proxies, NOW), expected);
 }
+
+#[test]
+fn newest_cause_comes_first() {
+    let index = index(&[("shop", "cart", json!({ "rules": [{ "namespaces": ["billing"] }] }))]);
+    let calls = [(1, 1), (0, 2), (1, 3)].map(|(rule, last_ms)| DeniedCalls {
+        detail: DenialDetail { rule: Some(rule), cause: Some(DenialCause::DenyRule) },
+        last_ms,
+        ..denied_calls(Some("shop/cart"), WEB, "shop/cart", false)
+    });
+    let expected = format!(
+        "refused calls of {WEB}: shop/cart rules[1]: a deny rule matches; shop/cart rules[0]: a deny rule matches"
+    );
+    assert_eq!(lines_for_cart(&index, &[proxy("gateway", None, calls.to_vec())], NOW)[0], expected);
+}
