@@ -8,7 +8,7 @@ mod status;
 
 pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
-use sealane_agent_model::index::IndexChange;
+use sealane_agent_model::index::{IndexChange, IndexedPolicy};
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -102,7 +102,10 @@ fn describe_object_problems(problems: &[&SourceProblem]) -> String {
     };
     let object = object.as_ref().map(|object| format!("{object}: ")).unwrap_or_default();
     let errors: Vec<String> = problems.iter().map(|problem| problem.field_and_reason()).collect();
-    format!("{object}{} ({file}: {})", errors.join("; "), outcome.description())
+    let invalidates_policy = *outcome == ProblemOutcome::LeftOut
+        && errors.iter().any(|error| error.ends_with(IndexedPolicy::INVALID_POLICY_SUFFIX));
+    let effect = if invalidates_policy { "the whole policy is invalid" } else { outcome.description() };
+    format!("{object}{} ({file}: {effect})", errors.join("; "))
 }
 
 /// The problems of each service's objects, as one message for its owner.
@@ -137,6 +140,13 @@ mod tests {
             reason: reason.to_owned(),
             outcome: ProblemOutcome::Refused,
         }
+    }
+
+    #[test]
+    fn invalid_field_of_a_policy_is_not_described_as_left_out() {
+        let mut invalid = problem("shop/cart", "spec.rules", IndexedPolicy::INVALID_POLICY_SUFFIX);
+        invalid.outcome = ProblemOutcome::LeftOut;
+        assert!(invalid.message().ends_with(": the whole policy is invalid)"));
     }
 
     #[test]

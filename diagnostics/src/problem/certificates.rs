@@ -181,7 +181,11 @@ fn outdated(context: &DiagnosisContext<'_>, cluster: &Cluster, proxies: &[&Proxy
             }
             _ => {
                 let pods = list(proxies.iter().map(|proxy| quote_untrusted(&proxy.pod)));
-                format!("{} proxies in {name} are out of sync with their agent: {pods}", proxies.len())
+                let what = match proxies.iter().copied().all(has_capture_gap) {
+                    true => "do not capture all ports that their policies cover",
+                    false => "are out of sync with their agent",
+                };
+                format!("{} proxies in {name} {what}: {pods}", proxies.len())
             }
         };
         let log = format!("check the proxy's log, and whether it can reach the agent of {name}");
@@ -190,6 +194,10 @@ fn outdated(context: &DiagnosisContext<'_>, cluster: &Cluster, proxies: &[&Proxy
                 "its pod: if the proxy has stopped, calls to and from the pod fail. If it is running, it \
                  gets no configuration updates",
                 format!("start the proxy if it has stopped. Otherwise {log}"),
+            ),
+            false if proxies.iter().copied().all(has_capture_gap) => (
+                "its pod: plaintext callers bypass the proxy, so AccessPolicies neither refuse nor report them",
+                "replace the pod. Outside Kubernetes, capture its inbound ports and start the proxy with --capture-inbound".to_owned(),
             ),
             false => ("the pods behind it: it sends calls to outdated endpoints", log),
         };
@@ -204,6 +212,11 @@ fn outdated(context: &DiagnosisContext<'_>, cluster: &Cluster, proxies: &[&Proxy
         }
     };
     subjects(name, &late).into_iter().map(problem).collect()
+}
+
+/// Whether a proxy is up to date, but reports that plaintext callers bypass it. Its summary has only the error's text.
+fn has_capture_gap(proxy: &ProxySummary) -> bool {
+    !proxy.behind && proxy.disconnected_ms.is_none() && proxy.error.contains("callers without a proxy ")
 }
 
 fn agent(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<Problem> {

@@ -336,3 +336,13 @@ fn single_clusters_gateway_report_is_marked_unconfirmed() {
     let both = advice(&bench);
     assert!(both.starts_with("check that the gateways of west run at this address"), "{both}");
 }
+
+#[test]
+fn capture_gap_is_not_described_as_outdated_endpoints() {
+    let mut bench = DiagnosisFixture::shop();
+    let error = "callers without a proxy still reach the application".to_owned();
+    bench.summary("west").proxies = vec![ProxySummary { error, ..proxy(ProxyRole::Sidecar, "shop/cart-0") }];
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!(found.code, Code::ProxyOutdated);
+    assert!(found.affects.contains("bypass the proxy") && found.next_step.starts_with("replace the pod"));
+}

@@ -514,3 +514,13 @@ fn what_may_not_be_imported_is_an_error_once_calls_fail() {
     bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NoHealthyUpstream, 3);
     assert_eq!(severity(&bench), [Error]);
 }
+
+#[test]
+fn invalid_access_policy_says_that_calls_are_refused() {
+    let mut bench = DiagnosisFixture::shop();
+    bench.summary("west").invalid_objects.push(InvalidObjectReport {
+        subject: "AccessPolicy shop/p".to_owned(),
+        why: "spec.rules[0]: is empty".to_owned(),
+    });
+    assert!(bench.problems()[0].affects.contains("calls to the pods that it selects are refused"));
+}
