@@ -27,7 +27,9 @@ const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a rollback does to access rules. The servers do not know which rules a cluster has, so the note is always shown.
 const ROLLBACK_NOTE: &str = "
 before a rollback to a version without deny, token and authorizer, remove these rules from your AccessPolicies:
-  - an older agent reads such a policy as invalid. Its denies are lost, and proxies that enforced one refuse every caller
+  - an older agent reads such a policy as invalid, and sends none of its denies
+  - current proxies that already enforce one of these denies then refuse every caller
+  - older or newly created proxies admit the denied callers, if another policy allows them
   - older CRDs reject changes to such rules, or drop the rules";
 
 /// Arguments of `sealane upgrade`.

@@ -29,8 +29,8 @@ pub(super) fn deny_policy_rules(policy: &AuthorizationPolicy<'_>) -> Vec<AccessR
         let [requests, connections] = split_by_protocol(set, &ports);
         if !ports.is_empty() && set.rule.ports.is_empty() && connections.is_some() {
             policy.spec.warn(format!(
-                "a rule without ports checks requests on the ports {ports:?}, and refuses its callers on all others. Istio does the \
-                 latter only for TCP: name the ports in the rule to avoid it"
+                "a rule without ports checks requests on the ports {ports:?}, and refuses its callers on all others. Istio refuses \
+                 them only on TCP ports. To keep the other ports open, name the HTTP ports in the rule"
             ));
         }
         rules.extend([requests, connections].into_iter().flatten());

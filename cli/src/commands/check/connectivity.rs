@@ -212,10 +212,13 @@ fn hint(failure: TestCallFailure<'_>) -> Option<String> {
              another pod has this address now"
                 .to_owned()
         }
-        TestCallFailureReason::CallerDenied if failure.step == TestCallStep::Answer => {
+        TestCallFailureReason::CallerDenied if matches!(failure.status, Some(300..=399 | 401)) => {
             "the request reached the called proxy, where an AccessPolicy refused it. A test request has no token and no \
              cookie, so a 401 or a login redirect is expected: use --http with a path that needs no login, or leave it out"
                 .to_owned()
+        }
+        TestCallFailureReason::CallerDenied if failure.step == TestCallStep::Answer => {
+            "an AccessPolicy refused the request at the called proxy: `sealane explain` names the policy and the cause".to_owned()
         }
         TestCallFailureReason::CallerDenied => {
             "the called side denied this caller, probably by an AccessPolicy: `sealane explain` names the policy, and the \
@@ -318,6 +321,9 @@ mod tests {
         let hops = [hop("answer", Some("the called proxy answered HTTP/1.1 401 Unauthorized"))];
         let failure = TestCallFailure::find(&hops, Some(TestCallFailureReason::CallerDenied)).unwrap();
         assert!(hint(failure).unwrap().contains("A test request has no token"));
+        let hops = [hop("answer", Some("the called proxy answered HTTP/1.1 403 Forbidden"))];
+        let failure = TestCallFailure::find(&hops, Some(TestCallFailureReason::CallerDenied)).unwrap();
+        assert!(hint(failure).unwrap().contains("`sealane explain` names the policy and the cause"));
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub(super) struct TestCallFailure<'a> {
     /// What the step tried to reach.
     pub(super) at: &'a str,
     pub(super) reason: TestCallFailureReason,
+    /// The HTTP status, if the message quotes a status line.
+    pub(super) status: Option<u16>,
 }
 
 impl<'a> TestCallFailure<'a> {
@@ -44,7 +46,9 @@ impl<'a> TestCallFailure<'a> {
     pub(super) fn find(hops: &'a [Hop], reported: Option<TestCallFailureReason>) -> Option<Self> {
         let (hop, message) = hops.iter().find_map(|hop| Some((hop, hop.failed.as_deref()?)))?;
         let reason = reported.unwrap_or_else(|| legacy_reason(hop, message));
-        Some(TestCallFailure { step: TestCallStep::of(hop), at: &hop.at, reason })
+        let status =
+            message.split_once(" HTTP/").and_then(|(_, line)| line.split([' ', ':']).nth(1)?.parse().ok());
+        Some(TestCallFailure { step: TestCallStep::of(hop), at: &hop.at, reason, status })
     }
 }
 
