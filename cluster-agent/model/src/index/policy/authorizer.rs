@@ -17,7 +17,11 @@ pub(super) fn parse_authorizer(
         &["service", "namespace", "kind", "port", "protocol", "timeout"],
         &["pathPrefix", "requestHeaders", "responseHeaders"],
     ])?;
-    let name = fields.scalar("service", |name: &str| ServiceName::parse(name))?;
+    let name = fields.scalar("service", |name: &str| {
+        let hint =
+            if name.contains(['.', '/']) { "; write only the name here, and set `namespace`" } else { "" };
+        ServiceName::parse(name).map_err(|error| format!("{error}{hint}"))
+    })?;
     let name = name.ok_or_else(|| fields.missing("service", "name a Service or a ServiceImport"))?;
     let namespace =
         fields.scalar("namespace", |name: &str| Namespace::parse(name))?.unwrap_or_else(|| namespace.clone());

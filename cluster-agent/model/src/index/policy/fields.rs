@@ -54,6 +54,10 @@ impl<'a> Fields<'a> {
         self.values.contains_key(name)
     }
 
+    pub(super) fn is_list(&self, name: &str) -> bool {
+        self.values.get(name).is_some_and(Value::is_array)
+    }
+
     /// Fails if the object has one of these fields.
     pub(super) fn forbid(&self, names: &[&str], reason: &str) -> Result<(), FieldError> {
         names.iter().find(|name| self.has(name)).map_or(Ok(()), |name| Err(self.error_in(name, reason)))

@@ -100,6 +100,9 @@ impl<'a> RuleParser<'a> {
         if deny.has("exceptAny") {
             deny.forbid(&["except"], "is beside exceptAny; make it an item of exceptAny")?;
         }
+        if deny.is_list("except") {
+            return Err(deny.error_in("except", "must be an object with fields; for a list, use exceptAny"));
+        }
         let written = deny.object("except")?.into_iter().chain(deny.objects("exceptAny", MAX_EXCEPTIONS)?);
         let parse = |exception: Fields<'_>| {
             exception.forbid(&["http"], "is not a field of an exception; write its fields without http")?;

@@ -73,9 +73,10 @@ fn key_source(token: &Fields<'_>, issuer: &str) -> Result<KeySource, FieldError>
 fn ca_bundle(token: &Fields<'_>) -> Result<Option<String>, FieldError> {
     let Some(pem) = token.scalar("caBundle", text_up_to(MAX_CA_BUNDLE_BYTES))? else { return Ok(None) };
     if let Err(error) = sealane_trust::pem::certificates(pem.as_bytes()) {
-        return Err(
-            token.error_in("caBundle", format!("{error}; write the certificates as PEM, not as base64"))
-        );
+        return Err(token.error_in(
+            "caBundle",
+            format!("{error}; write the certificates as PEM, not as base64 or a file name"),
+        ));
     }
     // PEM parsers skip other text, such as `claims` that were indented into the block.
     if !pem.trim_end().ends_with("-----END CERTIFICATE-----") {

@@ -285,7 +285,7 @@ fn shadowed(index: &ClusterIndex, policy: &AccessPolicy, gaps: &EnforcementGaps)
         }
         RuleOverlap::Found { rule, other_policy, other_rule } if policy.rules[rule].checks_credentials() => {
             let message = format!(
-                "spec.rules[{other_rule}] of {other_policy} admits the same requests without a token or an authorizer. \
+                "spec.rules[{other_rule}] of {other_policy} admits the same requests with fewer token or authorizer checks. \
                  spec.rules[{rule}] does not check a caller that matches both"
             );
             ("True", "BroaderRule", message)

@@ -185,3 +185,14 @@ fn mistake_in_a_token_or_an_authorizer_names_its_field() {
         assert_error(&authorizer(fields), &format!(".http.authorizer.{expected}"));
     }
 }
+
+#[test]
+fn common_mistakes_get_a_hint() {
+    for (rule, hint) in [
+        (authorizer(json!({"service": "opa.shop"})), "set `namespace`"),
+        (json!({"deny": {"ports": [80], "except": [{"namespaces": ["ops"]}]}}), "use exceptAny"),
+        (token(json!({"caBundle": "/etc/ca.pem"})), "a file name"),
+    ] {
+        assert!(parse(&rule).unwrap_err().reason.ends_with(hint), "{rule}");
+    }
+}

@@ -97,7 +97,7 @@ fn proxy_that_knows_only_methods_and_paths_is_too_old_for_a_deny_or_a_token() {
 #[test]
 fn shadowed_names_the_rule_that_needs_no_token() {
     let rules = json!([deny(), token(), {"namespaces": ["ops"]}]);
-    let message = "spec.rules[2] of sealane-system/all admits the same requests without a token or an authorizer. \
+    let message = "spec.rules[2] of sealane-system/all admits the same requests with fewer token or authorizer checks. \
                    spec.rules[1] does not check a caller that matches both";
     let expected = ConditionDraft::new("Shadowed", "True", "BroaderRule", message.to_owned());
     assert_eq!(condition("Shadowed", &rules, json!({}), &OutdatedProxies::default()), expected);
