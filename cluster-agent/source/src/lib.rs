@@ -82,14 +82,15 @@ impl SourceProblem {
         let colon = if self.field.is_empty() { "" } else { ": " };
         format!("{}{colon}{}", self.field, self.reason)
     }
-}
 
-impl ProblemOutcome {
     /// Says, for error messages, what the agent does with the invalid object.
-    fn description(self) -> &'static str {
-        match self {
+    fn effect(&self) -> &'static str {
+        match self.outcome {
             ProblemOutcome::Refused => "last valid version applies",
             ProblemOutcome::Unused => "it is not used",
+            ProblemOutcome::LeftOut if self.reason.ends_with(IndexedPolicy::INVALID_POLICY_SUFFIX) => {
+                "the whole policy is invalid"
+            }
             ProblemOutcome::LeftOut => "this is left out",
         }
     }
@@ -97,14 +98,11 @@ impl ProblemOutcome {
 
 /// Describes the problems of one object. The least important part comes last, because long messages are truncated.
 fn describe_object_problems(problems: &[&SourceProblem]) -> String {
-    let Some(SourceProblem { file, object, outcome, .. }) = problems.first().copied() else {
-        return String::new();
-    };
+    let Some(first) = problems.first().copied() else { return String::new() };
+    let SourceProblem { file, object, .. } = first;
     let object = object.as_ref().map(|object| format!("{object}: ")).unwrap_or_default();
     let errors: Vec<String> = problems.iter().map(|problem| problem.field_and_reason()).collect();
-    let invalidates_policy = *outcome == ProblemOutcome::LeftOut
-        && errors.iter().any(|error| error.ends_with(IndexedPolicy::INVALID_POLICY_SUFFIX));
-    let effect = if invalidates_policy { "the whole policy is invalid" } else { outcome.description() };
+    let effect = first.effect();
     format!("{object}{} ({file}: {effect})", errors.join("; "))
 }
 

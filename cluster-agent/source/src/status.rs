@@ -166,8 +166,8 @@ impl SourceSyncState {
     pub fn unread(&self) -> Vec<InvalidObjectReport> {
         let kinds = self.unavailable.iter().map(|(kind, why)| ((*kind).to_owned(), why.clone()));
         let objects = self.problems.iter().map(|problem| {
-            let SourceProblem { file, object, outcome, .. } = problem;
-            let why = format!("{} ({file}: {})", problem.field_and_reason(), outcome.description());
+            let SourceProblem { file, object, .. } = problem;
+            let why = format!("{} ({file}: {})", problem.field_and_reason(), problem.effect());
             (object.clone().unwrap_or_else(|| file.clone()), why)
         });
         kinds
