@@ -205,7 +205,9 @@ fn converted_outcome(table: &AccessTable, is_strict: bool, call: &Call) -> Outco
     let decision = rules.decide(call.method.as_bytes(), call.path.as_bytes(), |rule: &TokenRule| {
         let (issuer, subject, group) = call.token.ok_or(TokenError::Missing)?;
         let claims = json!({"iss": issuer, "sub": subject, "aud": "shop", "group": group});
-        rule.check_issuer(claims.as_object().unwrap())?;
+        if claims["iss"] != rule.issuer {
+            return Err(TokenError::Issuer);
+        }
         rule.check_claims(claims.as_object().unwrap())
     });
     assert_ne!(call.port, TCP_PORT, "an http rule names a TCP port");
