@@ -27,14 +27,16 @@ async fn sidecar_gets_keys_with_its_policy_and_after_each_fetch_and_refreshes_on
     agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Policy(key, policy)));
     agent.common.send_modify(|_| {});
     let delta = delta_of(&mut replies).await;
-    let mut expected =
+    let expected =
         [key_set("inline", "own", None), key_set("known", "one", Some(1)), key_set("late", "", None)];
     assert_eq!(delta.own_access.unwrap().policies.len(), 1);
     assert_eq!(delta.key_sets.unwrap().sets, expected);
 
     for expiry in [2, 3] {
         agent.key_sets.statuses.send_replace(statuses(&[("known", "one", 1), ("late", "three", expiry)]));
-        expected[2] = key_set("late", "three", Some(expiry));
+        // Unchanged keys are not sent again.
+        let expected =
+            [key_set("inline", "", None), key_set("known", "", None), key_set("late", "three", Some(expiry))];
         assert_eq!(delta_of(&mut replies).await.key_sets.unwrap().sets, expected);
     }
 
