@@ -39,6 +39,7 @@ pub(crate) struct ServicePort<'a> {
     pub(crate) is_http: bool,
     /// Whether it declares no protocol, so that other meshes detect it.
     pub(crate) is_undeclared: bool,
+    pub(crate) is_https: bool,
     /// The pod's port: a number, a name or null.
     target: &'a Value,
 }
@@ -220,6 +221,14 @@ impl<'a> Inventory<'a> {
         selected.filter_map(|workload| workload.named_port(name)).collect()
     }
 
+    /// The pods' ports that a Service's port leads to; none if no workload of the input has its named `targetPort`.
+    pub(crate) fn resolve_target_port(&self, service: &Service<'_>, port: &ServicePort<'_>) -> BTreeSet<u16> {
+        match port.target.as_str().filter(|name| name.parse::<u16>().is_err()) {
+            Some(name) => self.named_ports(&service.object.namespace, &service.selector, name),
+            None => [port_number(port.target).unwrap_or(port.number)].into(),
+        }
+    }
+
     /// The ports that Services declare for the pods with these labels, and whether each is HTTP.
     pub(crate) fn pod_ports(&self, namespace: Option<&str>, selector: &Labels) -> BTreeSet<(u16, bool)> {
         self.target_ports(namespace, selector)
@@ -243,10 +252,7 @@ impl<'a> Inventory<'a> {
                     || selects(&service.selector, selector)
                     || workloads.iter().any(|workload| selects(&service.selector, &workload.labels));
                 for port in service.ports.iter().filter(|_| has_pods) {
-                    let numbers = match port.target.as_str().filter(|name| name.parse::<u16>().is_err()) {
-                        Some(name) => self.named_ports(&service.object.namespace, &service.selector, name),
-                        None => [port_number(port.target).unwrap_or(port.number)].into(),
-                    };
+                    let numbers = self.resolve_target_port(service, port);
                     found.extend(numbers.into_iter().map(|number| (number, port)));
                 }
             }
@@ -292,6 +298,7 @@ fn service_ports(spec: &Value) -> Vec<ServicePort<'_>> {
             number: port_number(&port["port"])?,
             is_http,
             is_undeclared,
+            is_https: protocol == "https",
             target: &port["targetPort"],
         })
     });

@@ -10,7 +10,7 @@ use super::deny::{deny_policy_rules, negated_field_rules};
 use super::mesh_config::ExtensionProviders;
 use super::ports::PodPorts;
 use super::request_authentication::RequestAuthentication;
-use super::targets::{scopes, selector_policy, targets};
+use super::targets::{TargetService, scopes, selector_policy, targets};
 use crate::access::{AccessPolicy, MAX_RULES};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
@@ -30,6 +30,7 @@ pub(super) struct AuthorizationPolicy<'a> {
     action: Action,
     pub(super) is_dry_run: bool,
     pub(super) scope: PodScope,
+    service: Option<TargetService>,
     pub(super) ports: PodPorts,
     /// The calls that its rules match; none if it could not be read. In an ALLOW policy, each set of requests names its ports.
     pub(super) calls: Vec<CallSet>,
@@ -52,6 +53,20 @@ impl<'a> AuthorizationPolicy<'a> {
             self.spec.warn("a deny rule that names callers also refuses plaintext callers, unlike in Istio");
         }
         policy
+    }
+
+    /// Another Service of the same pods that has its own ALLOW policy, and whose calls this policy's rules would admit too.
+    fn widened_service<'p>(&self, allows: &'p [Self]) -> Option<&'p ServiceRef> {
+        let own = allows.iter().filter(|it| std::ptr::eq(it.spec.object, self.spec.object));
+        let own: Vec<_> = own.filter_map(|it| Some(&it.service.as_ref()?.name)).collect();
+        allows
+            .iter()
+            .filter(|other| !other.is_dry_run && other.scope.may_overlap(&self.scope))
+            .filter_map(|other| other.service.as_ref())
+            .find(|service| {
+                !own.contains(&&service.name) && self.calls.iter().any(|set| service.may_match(&set.rule))
+            })
+            .map(|service| &service.name)
     }
 
     fn warn_if_authorizer_is_selected(&self, inventory: &Inventory<'_>) {
@@ -129,19 +144,26 @@ fn read<'a>(
         // An unknown target, such as a waypoint, may protect any pod of the namespace.
         if action != Action::Allow {
             let is_mesh_wide = targets(&spec).iter().any(|target| target.peek()["kind"] == "GatewayClass");
-            scopes = vec![if is_mesh_wide {
+            let pods = if is_mesh_wide {
                 PodScope::default()
             } else {
                 PodScope::new(&object.namespace, Labels::new())
-            }];
+            };
+            scopes = vec![(pods, None)];
         }
     }
     let provider = (action == Action::Custom).then(|| spec.get("provider").get("name"));
     let authorizer = provider.and_then(|name| providers.authorizer(inventory, &name)).map(Arc::new);
     let trust_domain = &inventory.options.trust_domain;
-    let for_target = |mut scope: PodScope| {
-        let reader =
-            || RuleReader { action, trust_domain, scope: &scope, authentications, has_http_condition: false };
+    let for_target = |(mut scope, service): (PodScope, Option<TargetService>)| {
+        let reader = || RuleReader {
+            action,
+            trust_domain,
+            scope: &scope,
+            service: service.as_ref(),
+            authentications,
+            has_http_condition: false,
+        };
         let mut calls: Vec<_> =
             rules.items().iter().flat_map(|rule| reader().read(rule)).take(MAX_RULES + 1).collect();
         if calls.len() > MAX_RULES {
@@ -164,6 +186,7 @@ fn read<'a>(
             action,
             is_dry_run,
             scope,
+            service,
             ports,
             calls,
             authorizer: authorizer.clone(),
@@ -225,6 +248,12 @@ fn add_allow<'a>(
         spec.fail(format!(
             "a call must also pass {other}, but the rules of AccessPolicies add up: merge the two"
         ));
+        return output.access.close(spec, policy.scope.clone());
+    }
+    if let Some(service) = is_at_waypoint.then(|| policy.widened_service(allows)).flatten() {
+        spec.fail(format!(
+            "would also admit calls to {service}, which may have the same pods: name ports in each rule, or merge the policies"
+));
         return output.access.close(spec, policy.scope.clone());
     }
     let denies = negated_field_rules(policy, allows)

@@ -4,6 +4,7 @@
 
 use super::call_set::{CallSet, for_ports, intersect_unions};
 use super::request_authentication::{RequestAuthentication, claim_tokens, principal_tokens, trusted_issuers};
+use super::targets::TargetService;
 use crate::access::{identity, path_patterns};
 use crate::field::Field;
 use crate::matches::TextMatch;
@@ -64,6 +65,7 @@ pub(super) struct RuleReader<'a> {
     pub(super) action: Action,
     pub(super) trust_domain: &'a str,
     pub(super) scope: &'a PodScope,
+    pub(super) service: Option<&'a TargetService>,
     pub(super) authentications: &'a [RequestAuthentication<'a>],
     /// Whether a condition on requests was read.
     pub(super) has_http_condition: bool,
@@ -145,9 +147,7 @@ impl RuleReader<'_> {
                 AccessRule::for_identities(items.iter().filter_map(service_account).collect())
             }
             Attribute::Namespace => namespaces(list),
-            Attribute::Port => {
-                for_ports(items.iter().filter_map(|port| port.require(port.integer())).collect())
-            }
+            Attribute::Port => for_ports(items.iter().filter_map(|port| self.pod_port(port)).collect()),
             Attribute::Method => methods(list),
             Attribute::Path => AccessRule {
                 paths: items.iter().flat_map(|item| paths(item, admits)).collect(),
@@ -157,6 +157,11 @@ impl RuleReader<'_> {
         };
         self.has_http_condition |= rule.is_http();
         vec![rule]
+    }
+
+    fn pod_port(&self, field: &Field<'_>) -> Option<u16> {
+        let port = field.require(field.integer())?;
+        self.service.map_or(Some(port), |service| service.target_port(field, port))
     }
 
     fn tokens(&mut self, attribute: &Attribute, list: &Field<'_>, admits: bool) -> Vec<AccessRule> {

@@ -111,7 +111,19 @@ fn split_rule(
     }
     // Istio does not ask an HTTP provider about TCP connections.
     if first.authorizer.as_ref().is_some_and(|it| it.protocol == AuthorizerProtocol::Http) {
-        rules.extend(on_ports(rule, &ports.tcp_only()));
+        let mut unchecked = ports.tcp_only();
+        rules.extend(on_ports(rule, &unchecked));
+        unchecked.retain(|port| {
+            ports.https.contains(port)
+                && rule.has_port(*port)
+                && checked.iter().any(|set| set.rule.has_port(*port))
+        });
+        if !unchecked.is_empty() {
+            field.warn(format!(
+                "the HTTPS ports {unchecked:?} stay open without the authorizer of {source}, although an Istio ingress gateway would \
+                 ask it: check these requests where TLS is terminated, or at the backends"
+));
+        }
     }
     let mut http_ports = Vec::new();
     for set in &checked {

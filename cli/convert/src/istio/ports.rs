@@ -13,22 +13,32 @@ pub(super) struct PodPorts {
     http: Vec<u16>,
     /// The ports with another declared protocol. Istio reads no request on them.
     tcp: Vec<u16>,
+    /// The ports on which Istio detects the protocol, because a Service declares none.
+    undeclared: Vec<u16>,
+    /// The `tcp` ports on which an ingress gateway reads requests, because it terminates TLS.
+    pub(super) https: Vec<u16>,
 }
 
 impl PodPorts {
     pub(super) fn new(inventory: &Inventory<'_>, scope: &PodScope) -> Self {
-        let [mut all, mut http, mut tcp] = <[BTreeSet<u16>; 3]>::default();
+        let [mut all, mut http, mut tcp, mut undeclared, mut https] = <[BTreeSet<u16>; 5]>::default();
         for (number, port) in inventory.target_ports(scope.namespace.as_deref(), &scope.labels) {
             all.insert(number);
+            undeclared.extend(port.is_undeclared.then_some(number));
+            https.extend(port.is_https.then_some(number));
             http.extend(port.is_http.then_some(number));
             tcp.extend((!port.is_http && !port.is_undeclared).then_some(number));
         }
-        let [all, http, tcp] = [all, http, tcp].map(Vec::from_iter);
-        PodPorts { all, http, tcp }
+        let [all, http, tcp, undeclared, https] = [all, http, tcp, undeclared, https].map(Vec::from_iter);
+        PodPorts { all, http, tcp, undeclared, https }
     }
 
     pub(super) fn tcp_only(&self) -> Vec<u16> {
-        self.tcp.iter().copied().filter(|port| !self.http.contains(port)).collect()
+        self.tcp
+            .iter()
+            .copied()
+            .filter(|port| !self.http.contains(port) && !self.undeclared.contains(port))
+            .collect()
     }
 
     /// The ports on which a rule's requests are checked. Reports it if neither the rule nor a Service names one.

@@ -18,7 +18,7 @@ impl<'a> RequestAuthentication<'a> {
     pub(super) fn read(inventory: &Inventory<'_>, object: &'a InputObject) -> Self {
         let spec = object.access_spec();
         let issuers: Vec<_> = spec.get("jwtRules").items().iter().map(jwt_rule).collect();
-        let scopes = scopes(inventory, &spec);
+        let scopes = scopes(inventory, &spec).into_iter().map(|(scope, _)| scope).collect();
         object.report_unread();
         spec.warn(if issuers.is_empty() {
             "is not converted: it names no issuer"

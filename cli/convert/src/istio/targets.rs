@@ -3,6 +3,53 @@
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
 use crate::scope::PodScope;
+use sealane_route::access::AccessRule;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A Service in `targetRefs`. Its waypoint sees the Service's ports, but an AccessPolicy names those of the pods.
+pub(super) struct TargetService {
+    pub(super) name: ServiceRef,
+    /// By the Service's port. A set is empty if its `targetPort` is an unknown name.
+    target_ports: BTreeMap<u16, BTreeSet<u16>>,
+}
+
+impl TargetService {
+    fn new(inventory: &Inventory<'_>, name: ServiceRef) -> Option<Self> {
+        let service = inventory.service(&name)?;
+        let ports =
+            service.ports.iter().map(|port| (port.number, inventory.resolve_target_port(service, port)));
+        Some(TargetService { name, target_ports: ports.collect() })
+    }
+
+    /// The pods' port for a port of the Service. Reports an error unless the two correspond one to one.
+    pub(super) fn target_port(&self, field: &Field<'_>, port: u16) -> Option<u16> {
+        let name = &self.name;
+        let Some(targets) = self.target_ports.get(&port) else {
+            field.fail(format!("is not a port of {name}: with targetRefs, name the Service's port"));
+            return None;
+        };
+        let Some(target) = targets.first().filter(|_| targets.len() == 1) else {
+            field.fail(format!(
+                "needs one number for its targetPort in {name}: write it there, or add the workload"
+            ));
+            return None;
+        };
+        if self.target_ports.values().filter(|targets| targets.contains(target)).count() > 1 {
+            field.fail(format!("shares the targetPort {target} with another port of {name}: use a selector and the pod's port"));
+            return None;
+        }
+        Some(*target)
+    }
+
+    /// Whether a rule for the pods may match calls to this Service.
+    pub(super) fn may_match(&self, rule: &AccessRule) -> bool {
+        rule.ports.is_empty()
+            || self
+                .target_ports
+                .values()
+                .any(|targets| targets.is_empty() || targets.iter().any(|port| rule.has_port(*port)))
+    }
+}
 
 pub(super) fn scope(inventory: &Inventory<'_>, spec: &Field<'_>) -> PodScope {
     let mut scope = PodScope::new(&spec.object.namespace, spec.get("selector").get("matchLabels").labels());
@@ -25,10 +72,10 @@ pub(super) fn selector_policy<'a>(inventory: &Inventory<'a>, pods: &PodScope) ->
 }
 
 /// The pods of a policy, which may name Services instead of a selector.
-pub(super) fn scopes(inventory: &Inventory<'_>, spec: &Field<'_>) -> Vec<PodScope> {
+pub(super) fn scopes(inventory: &Inventory<'_>, spec: &Field<'_>) -> Vec<(PodScope, Option<TargetService>)> {
     let targets = targets(spec);
     if targets.is_empty() {
-        return vec![scope(inventory, spec)];
+        return vec![(scope(inventory, spec), None)];
     }
     let of_service = |target: &Field<'_>| {
         if !target.get("kind").accept_if(&["Service"]) {
@@ -37,7 +84,8 @@ pub(super) fn scopes(inventory: &Inventory<'_>, spec: &Field<'_>) -> Vec<PodScop
         }
         target.get("group").accept_if(&["core"]);
         let service = ServiceRef::new(&spec.object.namespace, target.get("name").required_text()?);
-        Some(PodScope::new(&service.namespace, inventory.selector(target, &service)?))
+        let pods = PodScope::new(&service.namespace, inventory.selector(target, &service)?);
+        Some((pods, Some(TargetService::new(inventory, service)?)))
     };
     targets.iter().filter_map(of_service).collect()
 }

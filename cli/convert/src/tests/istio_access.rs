@@ -178,3 +178,75 @@ fn a_custom_policy_without_a_usable_provider_closes_the_allow_policies() {
         assert_fails_closed(&[&operator, &istio(CUSTOM), ALLOW_WEB], "spec.provider.name");
     }
 }
+
+fn waypoint_policy(service: &str, fields: &str) -> String {
+    format!("AuthorizationPolicy {service} {{targetRefs: [{{kind: Service, name: {service}}}], {fields}}}")
+}
+
+#[test]
+fn the_ports_of_a_waypoint_policy_become_target_ports() {
+    for action in ["ALLOW", "DENY", "CUSTOM, provider: {name: login}"] {
+        for rule in [
+            "to: [{operation: {ports: ['80'], paths: ['/admin/*']}}]",
+            "to: [{operation: {notPorts: ['80']}}]",
+            "when: [{key: destination.port, values: ['80']}]",
+        ] {
+            let fields = format!("action: {action}, rules: [{{{rule}}}]");
+            let rules = converted(&[&operator(""), &waypoint_policy("cart", &fields)]).rules("cart");
+            assert!(rules.to_string().contains("[8080]"), "{fields}: {rules}");
+            assert_eq!(
+                rules,
+                converted(&[&operator(""), &istio(&fields.replace("80", "8080"))]).rules("cart")
+            );
+        }
+    }
+}
+
+#[test]
+fn a_waypoint_port_without_a_target_port_of_its_own_admits_nobody() {
+    let deny = waypoint_policy("admin", "action: DENY, rules: [{to: [{operation: {ports: ['90']}}]}]");
+    for ports in [
+        "{port: 91, targetPort: 90}",
+        "{port: 90, targetPort: web}",
+        "{port: 90}, {port: 91, targetPort: 90}",
+    ] {
+        let service = format!("Service admin {{selector: {{app: cart}}, ports: [{ports}]}}");
+        assert_fails_closed(&[&service, &deny, ALLOW_WEB], "spec.rules[0].to[0].operation.ports[0]");
+    }
+}
+
+#[test]
+fn waypoint_policies_for_two_services_of_the_same_pods_do_not_add_up() {
+    let service = "Service admin {selector: {app: cart}, ports: [{name: http, port: 9090}]}";
+    let admin = waypoint_policy(
+        "admin",
+        "rules: [{from: [{source: {namespaces: [ops]}}], to: [{operation: {ports: ['9090']}}]}]",
+    );
+    let cart = waypoint_policy("cart", "rules: [{from: [{source: {namespaces: [web]}}]}]");
+    assert_fails_closed(&[service, &admin, &cart], "spec");
+    converted(&[&service.replace("cart", "admin"), &admin, &cart]).assert_findings(&[]);
+    let on_own_port = cart.replace("from:", "to: [{operation: {ports: ['80']}}], from:");
+    assert_eq!(
+        converted(&[service, &admin, &on_own_port]).assert_findings(&[]).rules("cart"),
+        yaml("[{namespaces: [web], ports: [8080]}]")
+    );
+}
+
+#[test]
+fn a_tcp_port_skips_the_authorizer_only_if_no_service_leaves_it_undeclared() {
+    let conversion = converted(&[
+        &operator(""),
+        "Service db {selector: {app: db}, ports: [{name: tcp, port: 9000}, {name: mysql, port: 3306}]}",
+        "Service web {selector: {app: web}, ports: [{name: http, port: 8080}, {name: admin, port: 9000}]}",
+        "AuthorizationPolicy a {action: CUSTOM, provider: {name: login}, rules: [{}]}",
+    ]);
+    let rules = conversion.rules("a");
+    assert_eq!(rules[1]["ports"], yaml("[3306]"));
+    assert!(!rules.to_string().contains("9000"), "{rules}");
+}
+
+#[test]
+fn https_ports_without_the_authorizer_are_named() {
+    let service = "Service edge {selector: {app: cart}, ports: [{name: https, port: 443, targetPort: 8443}, {name: tcp, port: 22}]}";
+    converted(&[&operator(""), service, &istio(CUSTOM)]).assert_reason("HTTPS ports [8443] stay open");
+}
