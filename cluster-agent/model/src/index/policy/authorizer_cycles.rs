@@ -3,7 +3,7 @@
 //! That depends on Services, exports, endpoints and pod labels, so the index keeps these policies as written and checks them again.
 //! Only this cluster's objects are known: a cycle through another cluster, or through a route to another service, is not found.
 
-use super::{IndexedPolicy, PolicyKey};
+use super::{IndexedPolicy, PodMtlsMode, PolicyKey};
 use crate::index::{AffectedKeys, ClusterIndex};
 use sealane_core::model::service::Protocol;
 use sealane_core::name::ServiceKey;
@@ -45,8 +45,9 @@ struct Edge<'a> {
     policy: &'a PolicyKey,
     rule: usize,
     next: Target<'a>,
-    /// Whether the policy is enforced, and whether it is cluster-wide. Only a cycle's policies of the lowest rank become invalid, so
-    /// neither an audit policy nor a tenant can invalidate the policy of a cluster's owner.
+    /// Whether the policy is enforced, and whether it is cluster-wide. Only a cycle's policies of the lowest rank become invalid. So
+    /// an audit policy never invalidates an enforced one, and a tenant's policy never invalidates an enforced cluster-wide one. A
+    /// tenant's enforced policy can invalidate a cluster-wide audit policy, and a tenant's Services and pods can close any cycle.
     rank: (bool, bool),
 }
 
@@ -81,7 +82,12 @@ impl ClusterIndex {
         let update = |(key, mut policy): (PolicyKey, IndexedPolicy)| {
             if let Some((error, mode)) = policy.errors.first().zip(policy.mode()) {
                 tracing::warn!(policy = %key, error, "invalid AccessPolicy: it admits nobody");
+                let written_mtls = policy.mtls;
                 policy.invalidate(&key, mode, policy.may_deny());
+                if mode == PolicyMode::Audit {
+                    // An invalid policy's mTLS mode overrides all others, so a weaker mode must not remain.
+                    policy.mtls = written_mtls.filter(|mtls| *mtls == PodMtlsMode::Strict);
+                }
             }
             affected.merge(self.affected_by_policy(&key));
             self.policies.insert(key.clone(), policy);

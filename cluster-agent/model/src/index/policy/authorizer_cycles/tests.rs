@@ -82,3 +82,25 @@ fn only_the_policies_on_a_cycle_are_invalid() {
     index.apply(IndexChange::Remove(web.key()));
     assert!(invalid(&index).is_empty());
 }
+
+#[test]
+fn audit_policy_on_a_cycle_neither_forces_nor_weakens_strict_mtls() {
+    let strict = Some(PodMtlsMode::Strict);
+    for (mut spec, expected) in [
+        (json!({"mode": "Audit"}), None),
+        (json!({"mode": "Audit", "mtls": "Permissive"}), None),
+        (json!({"mode": "Audit", "mtls": "Audit"}), None),
+        (json!({"mode": "Audit", "mtls": "Strict"}), strict),
+        (json!({"mode": "Enforce", "mtls": "Permissive"}), strict),
+    ] {
+        let IndexedObject::Pod(key, cart) = pod("cart", "10.0.0.1", "n1") else { unreachable!() };
+        let mtls = |index: &ClusterIndex| index.mtls_of(&key.namespace, &cart).map(|(_, mtls)| mtls);
+        let mut index = index();
+        index.apply(IndexChange::Put(service_named("cart")));
+        spec["rules"] = json!([asking("Service", "cart", 8080)]);
+        index.apply(put("shop/cart", spec.clone()));
+        assert_eq!((invalid(&index), mtls(&index)), (vec!["cart"], expected), "{spec}");
+        index.apply(put("shop/strict", json!({"mtls": "Strict"})));
+        assert_eq!(mtls(&index), strict, "{spec}");
+    }
+}
