@@ -4,6 +4,7 @@
 
 pub mod agent_routes;
 pub mod ask;
+pub mod config_objects;
 mod events;
 mod foreign;
 mod history;

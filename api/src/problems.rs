@@ -1,6 +1,6 @@
 //! Problems, as the API, the CLI and the UI show them.
 
-use super::Freshness;
+use super::{Freshness, HistoryEntry};
 use sealane_diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -35,6 +35,13 @@ pub struct Problem {
     pub message: String,
     /// The recommended next step.
     pub next_step: String,
+    /// The services other than the subject whose requests fail or are slow because of this problem, as `NAMESPACE/NAME`: those
+    /// that call the subject, and those that a route sends to it.
+    #[serde(default)]
+    pub affected_services: Vec<String>,
+    /// The last change that concerns the problem's service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_change: Option<HistoryEntry>,
     /// The documentation page on this server that explains the problem.
     pub docs: String,
 }
@@ -90,6 +97,13 @@ impl fmt::Display for ProblemSubject {
 }
 
 impl Problem {
+    /// Whether a service, as `NAMESPACE/NAME`, is the problem's subject or one of its affected services.
+    #[must_use]
+    pub fn concerns(&self, service: &str) -> bool {
+        (self.subject.kind == "service" && self.subject.name == service)
+            || self.affected_services.iter().any(|affected| affected == service)
+    }
+
     /// Whether the problem keeps other clusters from calling the cluster that it is about.
     #[must_use]
     pub fn cuts_off_cluster(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The types of `/requests` and `/tap`.
 
 use super::{CallSide, Freshness};
-use sealane_core::diagnostics::requests::RequestRate;
+use sealane_core::diagnostics::requests::{RequestOutcome, RequestRate};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -20,6 +20,10 @@ pub enum RequestGrouping {
     Cluster,
     /// All of these: an edge of the service graph.
     Edge,
+    /// A service and one of its pods. Each attempt of a retried request counts.
+    Pod,
+    /// A service, a status and an outcome. The rows have no latency.
+    Status,
 }
 
 /// The response of `GET /api/v1/requests`.
@@ -36,6 +40,12 @@ pub struct Requests {
     pub more: u32,
     /// The number of requests that are in no row, because a proxy or an agent has too many edges.
     pub omitted: u64,
+    /// The errors that proxies wrote themselves, most frequent first; at most 100.
+    #[serde(default)]
+    pub proxy_errors: Vec<ProxyErrorRow>,
+    /// The pods and clusters that calling proxies have ejected now; at most 100.
+    #[serde(default)]
+    pub ejections: Vec<EjectionRow>,
 }
 
 /// What a row is about. A field is `null` if it is unknown, or no part of the grouping.
@@ -55,6 +65,104 @@ pub struct RequestLabels {
     pub to_cluster: Option<String>,
     /// The called workload.
     pub to_workload: Option<String>,
+    /// A service of which the calling pods are endpoints.
+    pub from_service: Option<String>,
+    /// The called pod, as NAMESPACE/NAME, or its address if it has no name.
+    pub pod: Option<String>,
+    /// The HTTP status; 0 without a response.
+    pub status: Option<u16>,
+    /// The gRPC status.
+    pub grpc_status: Option<u8>,
+    /// The outcome.
+    pub outcome: Option<Outcome>,
+}
+
+impl RequestLabels {
+    /// The status, as in `503` or `gRPC UNAVAILABLE`.
+    #[must_use]
+    pub fn status_text(&self) -> String {
+        const GRPC_NAMES: &str = "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS \
+            PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE \
+            DATA_LOSS UNAUTHENTICATED";
+        match (self.status, self.grpc_status.and_then(|code| GRPC_NAMES.split(' ').nth(code.into()))) {
+            (_, Some(name)) => format!("gRPC {name}"),
+            (Some(0), _) => "no response".to_owned(),
+            (Some(status), _) => status.to_string(),
+            (None, _) => "not reported".to_owned(),
+        }
+    }
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = RequestOutcome)]
+pub enum Outcome {
+    /// The application answered, and reported no fault of its own.
+    Success,
+    /// It got a server error, timed out, broke, or reached no application.
+    Failure,
+    /// The mesh refused it as configured.
+    Refused,
+    /// The client left before the response ended.
+    Cancelled,
+}
+
+impl Outcome {
+    /// The name in responses.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Outcome::Success => "success",
+            Outcome::Failure => "failure",
+            Outcome::Refused => "refused",
+            Outcome::Cancelled => "cancelled",
+        }
+    }
+}
+
+impl From<RequestOutcome> for Outcome {
+    fn from(outcome: RequestOutcome) -> Self {
+        match outcome {
+            RequestOutcome::Success => Outcome::Success,
+            RequestOutcome::Failure => Outcome::Failure,
+            RequestOutcome::Refused => Outcome::Refused,
+            RequestOutcome::Cancelled => Outcome::Cancelled,
+        }
+    }
+}
+
+/// The requests of the last minute that proxies answered with the same error of their own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProxyErrorRow {
+    /// The edge.
+    #[serde(flatten)]
+    pub labels: RequestLabels,
+    /// The cause, such as `denied`, `no_route`, `rate_limited` or `timeout`.
+    pub cause: String,
+    /// The route or the policy that caused it.
+    pub object: Option<String>,
+    /// The details of the latest error.
+    pub message: String,
+    /// The method and the path of the latest request that a rule denied, or that no rule matched.
+    pub request: Option<String>,
+    /// The number of requests.
+    pub requests: u64,
+}
+
+/// A pod, or a whole cluster, that the proxies of one cluster have ejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EjectionRow {
+    /// The service, as NAMESPACE/NAME.
+    pub service: String,
+    /// The pod's cluster.
+    pub cluster: String,
+    /// The pod; `null` if the whole cluster is ejected.
+    pub pod: Option<String>,
+    /// The calling cluster.
+    pub from_cluster: String,
+    /// The number of proxies that have ejected it.
+    pub proxies: u32,
 }
 
 /// The HTTP and gRPC requests of the last minute that have the same labels.
@@ -65,8 +173,17 @@ pub struct RequestRow {
     pub labels: RequestLabels,
     /// The number of requests.
     pub requests: u64,
-    /// How many got a server error or no response.
+    /// How many failed.
     pub failures: u64,
+    /// How many the mesh refused.
+    #[serde(default)]
+    pub refused: u64,
+    /// How many their clients cancelled.
+    #[serde(default)]
+    pub cancelled: u64,
+    /// The attempts after each request's first.
+    #[serde(default)]
+    pub retries: u64,
     /// Whether all of them crossed with mTLS.
     pub encrypted: bool,
     /// The rates and latencies.
@@ -75,13 +192,22 @@ pub struct RequestRow {
 }
 
 /// The golden metrics of one minute.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 pub struct RequestStats {
     /// Requests a second.
     pub per_second: f64,
-    /// The share of requests that succeeded, from 0 to 1.
+    /// Successes divided by successes and failures, from 0 to 1. It is 0 if all requests were refused or cancelled.
     pub success_rate: f64,
-    /// The median duration, in microseconds, estimated from a histogram.
+    /// The share of all requests that the mesh refused, from 0 to 1.
+    #[serde(default)]
+    pub refused_rate: f64,
+    /// The share of all requests that their clients cancelled, from 0 to 1.
+    #[serde(default)]
+    pub cancelled_rate: f64,
+    /// Retries divided by requests.
+    #[serde(default)]
+    pub retry_rate: f64,
+    /// The median latency, in microseconds, estimated from a histogram. It is 0 if no request has a latency.
     pub p50_us: u64,
     /// The 99th percentile.
     pub p99_us: u64,
@@ -89,9 +215,13 @@ pub struct RequestStats {
 
 impl From<&RequestRate> for RequestStats {
     fn from(RequestRate { counts, per_second }: &RequestRate) -> Self {
+        let share = |count: u64| count as f64 / counts.requests.max(1) as f64;
         RequestStats {
             per_second: (per_second * 1000.0).round() / 1000.0,
-            success_rate: counts.success_rate(),
+            success_rate: counts.success_rate().unwrap_or_default(),
+            refused_rate: share(counts.refused),
+            cancelled_rate: share(counts.cancelled),
+            retry_rate: share(counts.retries),
             p50_us: counts.quantile_us(0.5),
             p99_us: counts.quantile_us(0.99),
         }
@@ -99,10 +229,18 @@ impl From<&RequestRate> for RequestStats {
 }
 
 impl RequestStats {
-    /// The success rate as a percentage. It is rounded down, so that 100% means that nothing failed.
+    /// The success rate; `None` if all requests were refused or cancelled.
+    #[must_use]
+    pub fn success(&self) -> Option<f64> {
+        (self.success_rate > 0.0 || self.refused_rate + self.cancelled_rate < 1.0 - 1e-5)
+            .then_some(self.success_rate)
+    }
+
+    /// The success rate as a percentage, or `-`. It is rounded down, so that 100% means that nothing failed.
     #[must_use]
     pub fn success_text(&self) -> String {
-        format!("{}%", (self.success_rate * 10_000.0 + 1e-6).floor() / 100.0)
+        self.success()
+            .map_or_else(|| "-".to_owned(), |rate| format!("{}%", (rate * 10_000.0 + 1e-6).floor() / 100.0))
     }
 
     /// The requests a second, with as many decimals as matter.
@@ -239,7 +377,7 @@ mod tests {
     #[test]
     fn one_failure_never_rounds_to_full_success() {
         let stats =
-            |success_rate, per_second| RequestStats { per_second, success_rate, p50_us: 0, p99_us: 0 };
+            |success_rate, per_second| RequestStats { per_second, success_rate, ..Default::default() };
         assert_eq!(
             [1.0, 0.999_999, 0.57, 0.0].map(|rate| stats(rate, 0.0).success_text()),
             ["100%", "99.99%", "57%", "0%"]

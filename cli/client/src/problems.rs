@@ -161,6 +161,8 @@ no answer   from server 3: it may know of more
                 affects: String::new(),
                 message: "m".to_owned(),
                 next_step: String::new(),
+                affected_services: Vec::new(),
+                last_change: None,
                 docs: String::new(),
             };
             let text = ProblemReport { problems: (0..count).map(one).collect(), unanswered: Vec::new() }

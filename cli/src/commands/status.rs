@@ -267,6 +267,8 @@ mod tests {
             affects: String::new(),
             message: "west is gone".to_owned(),
             next_step: "start it".to_owned(),
+            affected_services: Vec::new(),
+            last_change: None,
             docs: String::new(),
         };
         let problems = severity.map(problem).into_iter().collect();

@@ -1,22 +1,28 @@
 //! Aggregates of HTTP and gRPC requests. Proxies report them to their agent, and agents to the servers.
 //!
-//! Invariant: an aggregate holds no path, header or body, and its size does not grow with the traffic.
+//! Invariant: an aggregate holds no query, header or body, and its size does not grow with the traffic. Its only paths are in
+//! [`ProxyErrorCount::request`].
 
 mod counts;
 mod flows;
+mod proxy_errors;
 #[cfg(test)]
 mod tests;
 
-pub use counts::{LATENCY_BUCKETS_US, RequestCounts, RequestOutcome};
+pub use counts::{LATENCY_BUCKETS_US, MAX_STATUSES, RequestCounts, RequestOutcome, ResponseStatus};
 pub use flows::{RequestFlow, RequestRate, flows};
+pub use proxy_errors::{EjectedTarget, Ejection, ProxyErrorCause, ProxyErrorCount};
 
 use super::summary::ConnectionSide;
 use crate::name::{ClusterName, ServiceKey};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// The most edges, the most pods and the most routing objects in one [`RequestSummary`].
 pub const MAX_SUMMARY_ENTRIES: usize = 2_000;
+/// The most proxy errors, and the most ejections, in one [`RequestSummary`].
+pub const MAX_SUMMARY_CAUSES: usize = 200;
 
 /// The requests from one workload to one backend, as the proxies at one end see them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,12 +37,33 @@ pub struct RequestEdge {
     pub route: String,
     /// The workload at the reporting end, as `namespace/serviceaccount`. Empty if unknown.
     pub workload: String,
+    /// On the calling side, a service of which the calling pod is an endpoint. The agent sets it.
+    pub caller_service: Option<ServiceKey>,
     /// The cluster at the other end. `None` if no endpoint was tried.
     pub peer_cluster: Option<ClusterName>,
     /// The workload at the other end. Empty if unknown.
     pub peer_workload: String,
     /// Whether the requests crossed with mTLS.
     pub is_encrypted: bool,
+}
+
+/// One end of a [`RequestEdge`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct EdgeEnd<'a> {
+    /// The cluster, if it is known.
+    pub cluster: Option<&'a ClusterName>,
+    /// The workload; empty if unknown.
+    pub workload: &'a str,
+}
+
+impl RequestEdge {
+    /// The calling and the called end. `reporter` is the cluster that reported the edge.
+    #[must_use]
+    pub fn ends<'a>(&'a self, reporter: &'a ClusterName) -> [EdgeEnd<'a>; 2] {
+        let own = EdgeEnd { cluster: Some(reporter), workload: &self.workload };
+        let peer = EdgeEnd { cluster: self.peer_cluster.as_ref(), workload: &self.peer_workload };
+        if self.side == ConnectionSide::Calling { [own, peer] } else { [peer, own] }
+    }
 }
 
 /// The requests that one pod got.
@@ -46,10 +73,10 @@ pub struct PodRequests {
     pub service: ServiceKey,
     /// The pod as `namespace/name`, or its address.
     pub pod: String,
-    /// The number of requests.
-    pub requests: u64,
-    /// How many of them got an error response, or a connection that the application closed.
-    pub errors: u64,
+    /// The pod's address, if the agent knows it.
+    pub address: Option<IpAddr>,
+    /// The requests. Each attempt of a retried request is one.
+    pub counts: RequestCounts,
 }
 
 /// A route or a TrafficPolicy of the reporting cluster, for one of its parents.
@@ -70,61 +97,100 @@ pub struct RoutingObjectSummary {
 pub struct RequestSummary {
     /// The length of the period. A proxy leaves it 0.
     pub period_ms: u64,
-    /// The edges: those with failures first, then the busiest.
+    /// The edges, in the order of [`RequestCounts::rank`].
     pub edges: Vec<(RequestEdge, RequestCounts)>,
     /// The number of requests on edges beyond the limit.
     pub omitted: u64,
     /// The called pods of the reporting cluster, in the same order.
     pub pods: Vec<PodRequests>,
+    /// The errors that the cluster's proxies wrote, most frequent first.
+    pub proxy_errors: Vec<ProxyErrorCount>,
+    /// What the cluster's proxies have ejected at the end of the period.
+    pub ejections: Vec<Ejection>,
     /// The cluster's routes and policies. A proxy leaves it empty.
     pub routing_objects: Vec<RoutingObjectSummary>,
 }
 
-/// Sums up summaries.
+/// Sums up summaries. Ejections are a state, so their sum is right only for summaries of different proxies.
 #[derive(Debug, Clone, Default)]
 pub struct RequestTally {
     edges: BTreeMap<RequestEdge, RequestCounts>,
     omitted: u64,
-    pods: BTreeMap<(ServiceKey, String), (u64, u64)>,
+    pods: BTreeMap<(ServiceKey, String), PodRequests>,
+    proxy_errors: BTreeMap<(RequestEdge, ProxyErrorCause, String), ProxyErrorCount>,
+    ejections: BTreeMap<(ServiceKey, ClusterName, EjectedTarget), Ejection>,
+}
+
+/// Adds a value to the sum of its key. Returns `false` if the key is new and the map is full. The map holds four times the
+/// `limit` of a summary, so that the entries that matter most can be chosen.
+fn add_bounded<K: Ord + Clone, V: Clone>(
+    sums: &mut BTreeMap<K, V>,
+    limit: usize,
+    key: &K,
+    value: &V,
+    add: impl FnOnce(&mut V),
+) -> bool {
+    if let Some(sum) = sums.get_mut(key) {
+        add(sum);
+    } else if sums.len() < 4 * limit {
+        sums.insert(key.clone(), value.clone());
+    } else {
+        return false;
+    }
+    true
+}
+
+/// The `limit` values with the lowest rank.
+fn top<K, V, R: Ord>(sums: BTreeMap<K, V>, limit: usize, rank: impl Fn(&V) -> R) -> Vec<V> {
+    let mut values: Vec<V> = sums.into_values().collect();
+    values.sort_by_key(rank);
+    values.truncate(limit);
+    values
 }
 
 impl RequestTally {
-    /// The most edges and pods in memory. It exceeds the limit of a summary, so that the busiest ones can be chosen.
-    const MAX_ENTRIES: usize = 4 * MAX_SUMMARY_ENTRIES;
-
     /// Adds the counts of a summary.
     pub fn add(&mut self, summary: &RequestSummary) {
         self.omitted = self.omitted.saturating_add(summary.omitted);
         for (edge, counts) in &summary.edges {
-            if let Some(sum) = self.edges.get_mut(edge) {
-                sum.add(counts);
-            } else if self.edges.len() < Self::MAX_ENTRIES {
-                self.edges.insert(edge.clone(), counts.clone());
-            } else {
+            if !add_bounded(&mut self.edges, MAX_SUMMARY_ENTRIES, edge, counts, |sum| sum.add(counts)) {
                 self.omitted = self.omitted.saturating_add(counts.requests);
             }
         }
         for pod in &summary.pods {
             let key = (pod.service.clone(), pod.pod.clone());
-            if self.pods.len() < Self::MAX_ENTRIES || self.pods.contains_key(&key) {
-                let (requests, errors) = self.pods.entry(key).or_default();
-                (*requests, *errors) =
-                    (requests.saturating_add(pod.requests), errors.saturating_add(pod.errors));
-            }
+            add_bounded(&mut self.pods, MAX_SUMMARY_ENTRIES, &key, pod, |sum| sum.counts.add(&pod.counts));
+        }
+        for error in &summary.proxy_errors {
+            let key = (error.edge.clone(), error.cause, error.object.clone());
+            add_bounded(&mut self.proxy_errors, MAX_SUMMARY_CAUSES, &key, error, |sum| {
+                *sum = ProxyErrorCount { count: sum.count.saturating_add(error.count), ..error.clone() };
+            });
+        }
+        for ejection in &summary.ejections {
+            let key = (ejection.service.clone(), ejection.cluster.clone(), ejection.target.clone());
+            add_bounded(&mut self.ejections, MAX_SUMMARY_CAUSES, &key, ejection, |sum| {
+                sum.proxies = sum.proxies.saturating_add(ejection.proxies);
+            });
         }
     }
 
-    /// The sum, within [`MAX_SUMMARY_ENTRIES`].
+    /// The sum, within the limits of a summary.
     #[must_use]
     pub fn into_summary(self, period_ms: u64) -> RequestSummary {
         let mut edges: Vec<_> = self.edges.into_iter().collect();
-        edges.sort_by_key(|(_, counts)| Reverse((counts.failures() > 0, counts.requests)));
+        edges.sort_by_key(|(_, counts)| counts.rank());
         let rest = edges.split_off(edges.len().min(MAX_SUMMARY_ENTRIES));
-        let omitted = rest.iter().map(|(_, counts)| counts.requests).fold(self.omitted, u64::saturating_add);
-        let pod = |((service, pod), (requests, errors))| PodRequests { service, pod, requests, errors };
-        let mut pods: Vec<_> = self.pods.into_iter().map(pod).collect();
-        pods.sort_by_key(|pod| Reverse((pod.errors, pod.requests)));
-        pods.truncate(MAX_SUMMARY_ENTRIES);
-        RequestSummary { period_ms, edges, omitted, pods, routing_objects: Vec::new() }
+        RequestSummary {
+            period_ms,
+            edges,
+            omitted: rest.iter().map(|(_, counts)| counts.requests).fold(self.omitted, u64::saturating_add),
+            pods: top(self.pods, MAX_SUMMARY_ENTRIES, |pod| {
+                (Reverse(pod.counts.failures), pod.counts.rank())
+            }),
+            proxy_errors: top(self.proxy_errors, MAX_SUMMARY_CAUSES, |error| Reverse(error.count)),
+            ejections: top(self.ejections, MAX_SUMMARY_CAUSES, |ejection| Reverse(ejection.proxies)),
+            routing_objects: Vec::new(),
+        }
     }
 }

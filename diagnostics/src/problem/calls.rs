@@ -301,7 +301,7 @@ fn is_rare(summary: &ClusterHealthSummary, failure: &CallFailure) -> bool {
             && edge.backend == failure.service
             && (edge.peer_cluster == failure.cluster || failure.cluster.is_none())
     });
-    let made = edges.fold(made, |sum, (_, counts)| sum.saturating_add(counts.requests - counts.failures()));
+    let made = edges.fold(made, |sum, (_, counts)| sum.saturating_add(counts.successes()));
     failure.count.saturating_mul(CONNECTIONS_PER_TOLERATED_FAILURE) < made
 }
 

@@ -32,7 +32,7 @@ pub fn error_rate_severity(failed: u64, all: u64) -> Option<ProblemSeverity> {
 
 fn failed(counts: &RequestCounts) -> u64 {
     let hangs = percent(counts.unanswered, counts.requests) >= UNANSWERED_PERCENT;
-    if hangs { counts.failures() } else { counts.errors }
+    if hangs { counts.failures.saturating_add(counts.unanswered) } else { counts.failures }
 }
 
 /// `known` are the other problems. The requests that one of them explains get no second problem.
@@ -46,7 +46,7 @@ pub(super) fn find(
     for flow in &all {
         let (counts, callers) = by_backend.entry(&flow.edge.backend).or_default();
         counts.add(flow.counts);
-        callers.extend(flow.from_cluster.filter(|_| flow.counts.failures() > 0));
+        callers.extend(flow.from_cluster.filter(|_| flow.counts.failures > 0));
     }
     let mut problems = Vec::new();
     for (cluster, summary, _) in context.summaries() {
@@ -81,15 +81,17 @@ fn of_pods(
     callers: Option<&RequestCounts>,
 ) -> Option<Problem> {
     let sum = |of: fn(&PodRequests) -> u64| pods.iter().map(|pod| of(pod)).fold(0, u64::saturating_add);
-    let (errors, requests) = (sum(|pod| pod.errors), sum(|pod| pod.requests));
+    let (errors, requests) = (sum(|pod| pod.counts.failures), sum(|pod| pod.counts.requests));
     // Proxies eject a failing pod, so its errors are a small share of the service's requests.
-    let is_failing =
-        |pod: &&PodRequests| error_rate_severity(pod.errors, pod.requests) == Some(ProblemSeverity::Error);
+    let is_failing = |pod: &&PodRequests| {
+        error_rate_severity(pod.counts.failures, pod.counts.requests) == Some(ProblemSeverity::Error)
+    };
     let own = error_rate_severity(errors, requests)
         .or(pods.iter().any(is_failing).then_some(ProblemSeverity::Warning))?;
-    let failing = pods.iter().filter(|pod| pod.errors > 0);
-    let named =
-        failing.map(|pod| format!("{} ({} of {})", quote_untrusted(&pod.pod), pod.errors, pod.requests));
+    let failing = pods.iter().filter(|pod| pod.counts.failures > 0);
+    let named = failing.map(|pod| {
+        format!("{} ({} of {})", quote_untrusted(&pod.pod), pod.counts.failures, pod.counts.requests)
+    });
     let seen = callers.map(|counts| (failed(counts), counts.requests));
     // Retries, and the pods of other clusters, can hide the errors from the callers.
     let is_hidden = seen.is_some_and(|(errors, requests)| error_rate_severity(errors, requests).is_none());
@@ -120,7 +122,7 @@ fn of_callers(
     callers: &BTreeSet<&ClusterName>,
 ) -> Option<Problem> {
     let (failed, requests) = (failed(counts), counts.requests);
-    let guess = match failed > counts.errors.saturating_mul(2) {
+    let guess = match failed > counts.failures.saturating_mul(2) {
         true => {
             "they got no response; the application may hang, close its connections, or be slower than its callers wait"
         }

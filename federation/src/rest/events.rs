@@ -250,6 +250,8 @@ mod tests {
             affects: String::new(),
             message: String::new(),
             next_step: String::new(),
+            affected_services: Vec::new(),
+            last_change: None,
             docs: String::new(),
         };
         let mut found = CachedProblemsEvent::default();

@@ -193,6 +193,8 @@ pub(crate) fn to_api_problem(problem: &Problem) -> api::Problem {
         affects: problem.affects.clone(),
         message: problem.message.clone(),
         next_step: problem.next_step.clone(),
+        affected_services: Vec::new(),
+        last_change: None,
         docs: format!("/ui/problems/{}", problem.code),
     }
 }

@@ -1,22 +1,21 @@
 //! `/requests`: the golden metrics of HTTP and gRPC requests, from the agents' summaries.
 
+mod rows;
+
 use super::cluster::find_cluster;
 use super::pagination::{QueryParams, ValueFilter};
-use super::{ApiErrorResponse, ApiJson, ReadContext, count};
+use super::{ApiErrorResponse, ApiJson, ReadContext};
 use crate::context::ServerContext;
 use crate::summaries::CollectedObservations;
 use axum::extract::Path;
+use rows::{RequestFilter, RequestRows};
 use sealane_api as api;
-use sealane_api::requests::{
-    AttachedObject, PodRequestCount, RequestGrouping, RequestLabels, RequestRow, Requests, ServiceRequests,
-};
-use sealane_core::diagnostics::requests::{RequestFlow, RequestRate, flows};
-use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_api::requests::{AttachedObject, PodRequestCount, RequestGrouping, Requests, ServiceRequests};
+use sealane_core::diagnostics::requests::flows;
+use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::state::State;
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Deserialize;
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 const DEFAULT_ROWS: usize = 1_000;
@@ -62,81 +61,14 @@ pub(super) async fn requests(
     };
     let cluster = query.cluster.map(cluster_or_mesh).transpose()?;
     let unanswered = super::problems::unanswered(&collected);
+    let filter = RequestFilter { service, namespaces, cluster };
     let computed = reading.compute(move |reading| {
-        let mut all = flows(collected.requests(&reading.state));
-        all.retain(|flow| {
-            let caller =
-                || flow.from_workload.split_once('/').and_then(|(name, _)| Namespace::parse(name).ok());
-            service.as_ref().is_none_or(|wanted| flow.services().any(|service| service == wanted))
-                && cluster
-                    .as_ref()
-                    .is_none_or(|wanted| [flow.from_cluster, flow.to_cluster].contains(&Some(wanted)))
-                && (flow.services().any(|service| namespaces.admits(|| service.namespace.clone()))
-                    || caller().is_some_and(|namespace| namespaces.admits(|| namespace)))
-        });
-        let omitted = collected
-            .requests(&reading.state)
-            .map(|(_, summary)| summary.omitted)
-            .fold(0, u64::saturating_add);
-        (rows(&all, query.by.unwrap_or_default(), limit), omitted)
+        let summaries = collected.requests(&reading.state).collect();
+        let all = RequestRows::new(&reading.state, summaries, filter);
+        (all.grouped(query.by.unwrap_or_default(), limit), all.omitted(), all.proxy_errors(), all.ejections())
     });
-    let (((rows, more), omitted), freshness) = computed.await?;
-    Ok(ApiJson(Requests { freshness, unanswered, rows, more, omitted }))
-}
-
-/// [`RequestLabels`], borrowed and in the same order.
-type RowKey<'a> =
-    ((Option<&'a ServiceKey>, &'a str, Option<&'a ServiceKey>), [(Option<&'a ClusterName>, &'a str); 2]);
-
-fn row_keys<'a>(flow: &RequestFlow<'a>, by: RequestGrouping) -> Vec<RowKey<'a>> {
-    let (service, unknown) = (Some(&flow.edge.service), (None, ""));
-    let route = (service, flow.edge.route.as_str(), Some(&flow.edge.backend));
-    let (from, to) = ((flow.from_cluster, flow.from_workload), (flow.to_cluster, flow.to_workload));
-    match by {
-        RequestGrouping::Service => {
-            flow.services().map(|service| ((Some(service), "", None), [unknown; 2])).collect()
-        }
-        RequestGrouping::Route => vec![(route, [unknown; 2])],
-        RequestGrouping::Caller => vec![((service, "", None), [from, unknown])],
-        RequestGrouping::Cluster => vec![((None, "", None), [(from.0, ""), (to.0, "")])],
-        RequestGrouping::Edge => vec![(route, [from, to])],
-    }
-}
-
-/// At most `limit` rows, and the number of the others.
-fn rows(flows: &[RequestFlow<'_>], by: RequestGrouping, limit: usize) -> (Vec<RequestRow>, u32) {
-    let mut sums: BTreeMap<RowKey<'_>, (RequestRate, bool)> = BTreeMap::new();
-    for flow in flows {
-        for key in row_keys(flow, by) {
-            let (rate, has_plaintext) = sums.entry(key).or_default();
-            rate.add(flow);
-            *has_plaintext |= !flow.edge.is_encrypted;
-        }
-    }
-    let mut kept: Vec<_> = sums.iter().collect();
-    kept.sort_by_key(|(_, (rate, _))| Reverse((rate.counts.failures() > 0, rate.counts.requests)));
-    kept.truncate(limit);
-    kept.sort_by_key(|(key, _)| *key);
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let row = |(((service, route, backend), [from, to]), (rate, has_plaintext)): (
-        &RowKey<'_>,
-        &(RequestRate, bool),
-    )| RequestRow {
-        labels: RequestLabels {
-            service: service.map(ToString::to_string),
-            route: text(route),
-            backend: backend.map(ToString::to_string),
-            from_cluster: from.0.map(ToString::to_string),
-            from_workload: text(from.1),
-            to_cluster: to.0.map(ToString::to_string),
-            to_workload: text(to.1),
-        },
-        requests: rate.counts.requests,
-        failures: rate.counts.failures(),
-        encrypted: !has_plaintext,
-        stats: rate.into(),
-    };
-    (kept.into_iter().map(row).collect(), count(sums.len().saturating_sub(limit)))
+    let (((rows, more), omitted, proxy_errors, ejections), freshness) = computed.await?;
+    Ok(ApiJson(Requests { freshness, unanswered, rows, more, omitted, proxy_errors, ejections }))
 }
 
 /// The last hour of one service's requests, its pods, and its routes and policies. The service need not be exported.
@@ -156,8 +88,8 @@ pub(super) async fn service_requests(
         pods.extend(summary.pods.iter().filter(|pod| pod.service == service).map(|pod| PodRequestCount {
             cluster: cluster.to_string(),
             pod: pod.pod.clone(),
-            requests: pod.requests,
-            errors: pod.errors,
+            requests: pod.counts.requests,
+            errors: pod.counts.failures,
         }));
         let objects = summary.routing_objects.iter().filter(|object| object.service == service);
         routing_objects.extend(objects.map(|object| AttachedObject {

@@ -3,7 +3,7 @@
 //! Invariant: summaries use bounded memory, whatever the number of agents and the size of their summaries.
 
 use super::merge::ReplicaSummary;
-use sealane_core::diagnostics::requests::RequestSummary;
+use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, InvalidObjectReport, ProxySummary, SidecarFault, TrafficStats,
     UnknownServiceLookup,
@@ -161,18 +161,29 @@ impl SummaryStore {
 }
 
 fn estimate_request_bytes(requests: &RequestSummary) -> usize {
-    let edges = requests.edges.iter().map(|entry| {
-        let (edge, _) = entry;
-        size_of_val(entry)
-            + NAME_OVERHEAD_BYTES
-            + edge.route.len()
-            + edge.workload.len()
-            + edge.peer_workload.len()
+    let labels = |edge: &RequestEdge| {
+        2 * NAME_OVERHEAD_BYTES + edge.route.len() + edge.workload.len() + edge.peer_workload.len()
+    };
+    let statuses = |counts: &RequestCounts| size_of_val(&counts.statuses[..]);
+    let edges = requests.edges.iter().map(|entry| size_of_val(entry) + labels(&entry.0) + statuses(&entry.1));
+    let pods = requests.pods.iter().map(|pod| size_of_val(pod) + pod.pod.len() + statuses(&pod.counts));
+    let errors = requests.proxy_errors.iter().map(|error| {
+        size_of_val(error)
+            + labels(&error.edge)
+            + error.object.len()
+            + error.message.len()
+            + error.request.len()
     });
-    let pods = requests.pods.iter().map(|pod| size_of_val(pod) + pod.pod.len());
+    let ejections = requests.ejections.iter().map(size_of_val);
     let objects =
         requests.routing_objects.iter().map(|one| size_of_val(one) + one.object.len() + one.summary.len());
-    edges.chain(pods).chain(objects).map(|bytes| bytes + NAME_OVERHEAD_BYTES).sum()
+    edges
+        .chain(pods)
+        .chain(errors)
+        .chain(ejections)
+        .chain(objects)
+        .map(|bytes| bytes + NAME_OVERHEAD_BYTES)
+        .sum()
 }
 
 /// Estimates a summary's memory use in bytes, without its request aggregates.
@@ -243,7 +254,12 @@ mod tests {
         for cluster in [EAST, WEST] {
             let (mut summary, pod) = (summary_with_version("a"), "p".repeat(MAX_TOTAL_BYTES / 2));
             let service = "shop/cart".parse().unwrap();
-            summary.requests.pods.push(PodRequests { service, pod, requests: 1, errors: 0 });
+            summary.requests.pods.push(PodRequests {
+                service,
+                pod,
+                address: None,
+                counts: Default::default(),
+            });
             store.put(now, (cluster, 1), summary, 0);
         }
         let pods = store.summaries(now).into_iter().map(|(_, replica)| replica.summary.requests.pods.len());

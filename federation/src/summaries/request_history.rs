@@ -1,6 +1,6 @@
 //! The golden metrics of each service for the last hour. Pure: the caller passes monotonic milliseconds.
 //!
-//! Invariant: the history is in memory only, and takes at most 10,000 × 256 × 20 bytes, about 50 MiB.
+//! Invariant: the history is in memory only, and takes at most 10,000 × 256 × 32 bytes, about 80 MiB.
 
 use sealane_api::requests::{RequestPoint, RequestStats};
 use sealane_core::diagnostics::requests::{RequestFlow, RequestRate};
@@ -14,10 +14,31 @@ const MAX_SERVICES: usize = 10_000;
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     at_s: u32,
-    per_second: f32,
-    success_rate: f32,
+    /// The rates of [`RequestStats`], in the order of its fields.
+    rates: [f32; 5],
     p50_us: u32,
     p99_us: u32,
+}
+
+impl Sample {
+    fn new(at_s: u32, stats: RequestStats) -> Self {
+        let rates = [
+            stats.per_second,
+            stats.success_rate,
+            stats.refused_rate,
+            stats.cancelled_rate,
+            stats.retry_rate,
+        ];
+        let [p50_us, p99_us] = [stats.p50_us, stats.p99_us].map(|us| u32::try_from(us).unwrap_or(u32::MAX));
+        Sample { at_s, rates: rates.map(|rate| rate as f32), p50_us, p99_us }
+    }
+
+    fn stats(&self) -> RequestStats {
+        let [per_second, success_rate, refused_rate, cancelled_rate, retry_rate] =
+            self.rates.map(|rate| (f64::from(rate) * 1e6).round() / 1e6);
+        let (p50_us, p99_us) = (self.p50_us.into(), self.p99_us.into());
+        RequestStats { per_second, success_rate, refused_rate, cancelled_rate, retry_rate, p50_us, p99_us }
+    }
 }
 
 /// The samples of each service, oldest first.
@@ -49,30 +70,16 @@ impl RequestHistory {
         }
         for (service, rate) in rates {
             if self.services.len() < MAX_SERVICES || self.services.contains_key(service) {
-                let RequestStats { per_second, success_rate, p50_us, p99_us } = (&rate).into();
-                let [p50_us, p99_us] = [p50_us, p99_us].map(|us| u32::try_from(us).unwrap_or(u32::MAX));
-                let sample = Sample {
-                    at_s,
-                    per_second: per_second as f32,
-                    success_rate: success_rate as f32,
-                    p50_us,
-                    p99_us,
-                };
+                let sample = Sample::new(at_s, (&rate).into());
                 self.services.entry(service.clone()).or_default().push_back(sample);
             }
         }
     }
 
     pub(crate) fn points(&self, service: &ServiceKey, now_ms: u64) -> Vec<RequestPoint> {
-        let rounded = |value: f32| (f64::from(value) * 1e6).round() / 1e6;
         let point = |sample: &Sample| RequestPoint {
             age_ms: u64::from(seconds(now_ms).saturating_sub(sample.at_s)) * 1_000,
-            stats: RequestStats {
-                per_second: rounded(sample.per_second),
-                success_rate: rounded(sample.success_rate),
-                p50_us: sample.p50_us.into(),
-                p99_us: sample.p99_us.into(),
-            },
+            stats: sample.stats(),
         };
         self.services.get(service).into_iter().flatten().map(point).collect()
     }
@@ -93,11 +100,12 @@ mod tests {
             backend: backend.clone(),
             route: String::new(),
             workload: String::new(),
+            caller_service: None,
             peer_cluster: None,
             peer_workload: String::new(),
             is_encrypted: true,
         };
-        let edges = vec![(edge, RequestCounts { requests: 120, errors: 30, ..Default::default() })];
+        let edges = vec![(edge, RequestCounts { requests: 120, failures: 30, ..Default::default() })];
         let (east, summary) =
             ("east".parse().unwrap(), RequestSummary { period_ms: 60_000, edges, ..Default::default() });
         let mut history = RequestHistory::default();

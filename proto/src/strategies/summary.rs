@@ -6,7 +6,10 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
-use sealane_core::diagnostics::requests::{PodRequests, RequestCounts, RequestEdge, RequestSummary};
+use sealane_core::diagnostics::requests::{
+    EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, RequestCounts, RequestEdge,
+    RequestOutcome, RequestSummary, ResponseStatus,
+};
 use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
@@ -163,25 +166,73 @@ fn route_coverage() -> impl Strategy<Value = RouteCoverage> {
         .prop_map(|(service, gaps)| RouteCoverage { service, gaps: gaps.into_iter().collect() })
 }
 
+fn request_edge() -> impl Strategy<Value = RequestEdge> {
+    (side(), (service(), service(), proptest::option::of(service())), (text(), text(), text()), any::<bool>())
+        .prop_map(
+            |(side, (service, backend, caller_service), (route, workload, peer_workload), is_encrypted)| {
+                let peer_cluster = "west".parse().ok().filter(|_| is_encrypted);
+                RequestEdge {
+                    side,
+                    service,
+                    backend,
+                    route,
+                    workload,
+                    caller_service,
+                    peer_cluster,
+                    peer_workload,
+                    is_encrypted,
+                }
+            },
+        )
+}
+
+fn request_counts() -> impl Strategy<Value = RequestCounts> {
+    use RequestOutcome::{Cancelled, Failure, Refused, Success};
+    let status = (
+        select(vec![0u16, 200, 404, 999]),
+        any::<Option<u8>>(),
+        select(vec![Success, Failure, Refused, Cancelled]),
+    )
+        .prop_map(|(http, grpc, outcome)| ResponseStatus { http, grpc, outcome });
+    (vec((status, any::<u64>()), 0..4), any::<(u64, [u64; 16])>()).prop_map(
+        |(statuses, (retries, latency))| {
+            let mut counts = RequestCounts { retries, latency, ..RequestCounts::default() };
+            statuses.into_iter().for_each(|(status, count)| counts.record_many(status, count));
+            counts
+        },
+    )
+}
+
 fn requests() -> impl Strategy<Value = RequestSummary> {
-    let edge = (side(), (service(), service()), (text(), text(), text()), any::<bool>()).prop_map(
-        |(side, (service, backend), (route, workload, peer_workload), is_encrypted)| {
-            let peer_cluster = "west".parse().ok().filter(|_| is_encrypted);
-            RequestEdge { side, service, backend, route, workload, peer_cluster, peer_workload, is_encrypted }
+    let pod = (service(), text(), any::<Option<IpAddr>>(), request_counts())
+        .prop_map(|(service, pod, address, counts)| PodRequests { service, pod, address, counts });
+    let cause = select(vec![ProxyErrorCause::Denied, ProxyErrorCause::Timeout]);
+    let error = (request_edge(), cause, (text(), text(), text()), any::<u64>()).prop_map(
+        |(edge, cause, (object, message, request), count)| ProxyErrorCount {
+            edge,
+            cause,
+            object,
+            message,
+            request,
+            count,
         },
     );
-    let counts = any::<(u64, u64, u64, [u64; 16])>().prop_map(|(requests, errors, unanswered, latency)| {
-        RequestCounts { requests, errors, unanswered, latency }
-    });
-    let pod = (service(), text(), any::<(u64, u64)>()).prop_map(|(service, pod, (requests, errors))| {
-        PodRequests { service, pod, requests, errors: errors.min(requests) }
-    });
-    (any::<(u64, u64)>(), vec((edge, counts), 0..3), vec(pod, 0..3)).prop_map(
-        |((period_ms, omitted), edges, pods)| RequestSummary {
+    let ejection =
+        (service(), any::<(Option<IpAddr>, u32)>()).prop_map(|(service, (address, proxies))| Ejection {
+            service,
+            cluster: "west".parse().expect("the name is valid"),
+            target: address.map_or(EjectedTarget::Cluster, EjectedTarget::Address),
+            proxies,
+        });
+    let edges = vec((request_edge(), request_counts()), 0..3);
+    (any::<(u64, u64)>(), edges, vec(pod, 0..3), vec(error, 0..3), vec(ejection, 0..3)).prop_map(
+        |((period_ms, omitted), edges, pods, proxy_errors, ejections)| RequestSummary {
             period_ms,
             edges,
             omitted,
             pods,
+            proxy_errors,
+            ejections,
             routing_objects: Vec::new(),
         },
     )

@@ -347,6 +347,8 @@ mod tests {
             affects: String::new(),
             message: code.to_owned(),
             next_step: "start it".to_owned(),
+            affected_services: Vec::new(),
+            last_change: None,
             docs: String::new(),
         };
         let problems = vec![

@@ -22,7 +22,8 @@ pub struct RequestFlow<'a> {
     pub to_workload: &'a str,
     /// The requests of the last period.
     pub counts: &'a RequestCounts,
-    period_ms: u64,
+    /// The length of that period.
+    pub period_ms: u64,
 }
 
 impl<'a> RequestFlow<'a> {
@@ -31,11 +32,16 @@ impl<'a> RequestFlow<'a> {
         (edge, counts): &'a (RequestEdge, RequestCounts),
         period_ms: u64,
     ) -> Self {
-        let own = (Some(reporter), edge.workload.as_str());
-        let peer = (edge.peer_cluster.as_ref(), edge.peer_workload.as_str());
-        let ((from_cluster, from_workload), (to_cluster, to_workload)) =
-            if edge.side == ConnectionSide::Calling { (own, peer) } else { (peer, own) };
-        RequestFlow { edge, from_cluster, from_workload, to_cluster, to_workload, counts, period_ms }
+        let [from, to] = edge.ends(reporter);
+        RequestFlow {
+            edge,
+            from_cluster: from.cluster,
+            from_workload: from.workload,
+            to_cluster: to.cluster,
+            to_workload: to.workload,
+            counts,
+            period_ms,
+        }
     }
 
     /// The service that was dialled, and the backend if it is another.
@@ -57,8 +63,13 @@ pub struct RequestRate {
 impl RequestRate {
     /// Adds a flow.
     pub fn add(&mut self, flow: &RequestFlow<'_>) {
-        self.counts.add(flow.counts);
-        self.per_second += flow.counts.requests as f64 * 1000.0 / flow.period_ms.max(1_000) as f64;
+        self.add_counts(flow.counts, flow.period_ms);
+    }
+
+    /// Adds the requests of a period.
+    pub fn add_counts(&mut self, counts: &RequestCounts, period_ms: u64) {
+        self.counts.add(counts);
+        self.per_second += counts.requests as f64 * 1000.0 / period_ms.max(1_000) as f64;
     }
 }
 

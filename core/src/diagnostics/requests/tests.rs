@@ -13,6 +13,7 @@ fn edge(
         backend: key(backend),
         route: String::new(),
         workload: workload.to_owned(),
+        caller_service: None,
         peer_cluster: Some(name(peer.0)),
         peer_workload: peer.1.to_owned(),
         is_encrypted: true,
@@ -52,11 +53,29 @@ fn each_request_counts_once_whichever_ends_report_it() {
 fn quantiles_are_interpolated_within_their_bucket() {
     let mut counts = RequestCounts::default();
     assert_eq!(counts.quantile_us(0.5), 0);
-    (0..98).for_each(|_| counts.record(RequestOutcome::Success, 700));
-    counts.record(RequestOutcome::Error, 30_000);
-    counts.record(RequestOutcome::Unanswered, u64::MAX);
+    let latencies = [700; 98].into_iter().chain([30_000, u64::MAX]).map(Some).chain([None; 50]);
+    latencies.for_each(|latency| counts.record(status(200, RequestOutcome::Success), latency));
     assert_eq!([0.49, 0.99, 1.0].map(|quantile| counts.quantile_us(quantile)), [750, 50_000, 60_000_000]);
-    assert_eq!((counts.success_rate() * 100.0).round() as u32, 98);
+}
+
+fn status(http: u16, outcome: RequestOutcome) -> ResponseStatus {
+    ResponseStatus { http, grpc: None, outcome }
+}
+
+#[test]
+fn refused_and_cancelled_requests_are_neither_successes_nor_failures() {
+    let mut counts = RequestCounts::default();
+    counts.record_many(status(404, RequestOutcome::Refused), 50);
+    counts.record_many(status(0, RequestOutcome::Cancelled), 20);
+    assert_eq!(
+        (counts.success_rate(), counts.refused, counts.cancelled, counts.unanswered),
+        (None, 50, 20, 20)
+    );
+    let (earlier, mut later) = (counts.clone(), RequestCounts::default());
+    later.record_many(status(404, RequestOutcome::Success), 3);
+    later.record_many(status(500, RequestOutcome::Failure), 1);
+    counts.add(&later);
+    assert_eq!((counts.success_rate(), counts.since(&earlier)), (Some(0.75), later));
 }
 
 #[test]
@@ -64,7 +83,7 @@ fn a_summary_keeps_failing_and_busy_edges_and_counts_the_rest() {
     let many =
         (0..10_000).map(|at| edge(ConnectionSide::Calling, &format!("shop/s{at}"), "shop/web", ("west", "")));
     let mut many = summary(many.collect());
-    many.edges[7_000].1 = RequestCounts { requests: 1, errors: 1, ..RequestCounts::default() };
+    many.edges[7_000].1 = RequestCounts { requests: 1, failures: 1, ..RequestCounts::default() };
     many.edges[7_001].1.requests = 119;
     let mut tally = RequestTally::default();
     tally.add(&many);

@@ -114,6 +114,7 @@ fn with_errors(seen: u64, answered: u64) -> DiagnosisFixture {
         backend: key("shop/cart"),
         route: String::new(),
         workload: "shop/web".to_owned(),
+        caller_service: None,
         peer_cluster: Some(name("west")),
         peer_workload: String::new(),
         is_encrypted: true,
@@ -122,12 +123,12 @@ fn with_errors(seen: u64, answered: u64) -> DiagnosisFixture {
         .summary("east")
         .requests
         .edges
-        .push((edge, RequestCounts { requests: 100, errors: seen, ..Default::default() }));
+        .push((edge, RequestCounts { requests: 100, failures: seen, ..Default::default() }));
     let pod = |pod: &str, errors| PodRequests {
         service: key("shop/cart"),
         pod: pod.to_owned(),
-        requests: 50,
-        errors,
+        address: None,
+        counts: RequestCounts { requests: 50, failures: errors, ..Default::default() },
     };
     fixture.summary("west").requests.pods = vec![pod("shop/cart-1", answered), pod("shop/cart-2", 0)];
     fixture

@@ -112,7 +112,7 @@ impl ImportEvidence<'_> {
     }
 
     fn failing_edges(&self, backend: &ServiceKey) -> impl Iterator<Item = &RequestEdge> {
-        let failing = self.edges.iter().filter(|(_, counts)| counts.failures() > 0).map(|(edge, _)| edge);
+        let failing = self.edges.iter().filter(|(_, counts)| counts.failures > 0).map(|(edge, _)| edge);
         failing.filter(move |edge| edge.side == ConnectionSide::Calling && edge.backend == *backend)
     }
 }
@@ -201,11 +201,12 @@ mod tests {
                 backend: "shop/cart-v2".parse().unwrap(),
                 route: "shop/canary".to_owned(),
                 workload: String::new(),
+                caller_service: None,
                 peer_cluster: None,
                 peer_workload: String::new(),
                 is_encrypted: true,
             };
-            let edges = [(edge, RequestCounts { requests: 9, errors, ..RequestCounts::default() })];
+            let edges = [(edge, RequestCounts { requests: 9, failures: errors, ..RequestCounts::default() })];
             let found = causes(&error(Code::ApplicationRefuses, in_west("shop/cart-v2")), true, &[], &edges);
             Vec::from_iter(found.iter().map(Cause::effect))
         };

@@ -40,7 +40,7 @@ pub(crate) fn edge_table(rows: &[RequestRow]) -> Markup {
     }
 }
 
-fn edge_row(RequestRow { labels, requests, failures, encrypted, stats }: &RequestRow) -> Markup {
+fn edge_row(RequestRow { labels, requests, failures, encrypted, stats, .. }: &RequestRow) -> Markup {
     let place = |name: &Option<String>| html! { @if let Some(name) = name { " in " (cluster(name)) } };
     html! {
         tr {
@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_line_has_a_gap_where_there_were_no_requests() {
-        let stats = RequestStats { per_second: 4.0, success_rate: 1.0, p50_us: 1, p99_us: 1 };
+        let stats =
+            RequestStats { per_second: 4.0, success_rate: 1.0, p50_us: 1, p99_us: 1, ..Default::default() };
         let points = [3_600_000, 15_000, 0].map(|age_ms| RequestPoint { age_ms, stats });
         let drawn = chart("", &points, &[|stats| stats.per_second], |value| value.to_string()).into_string();
         assert!(drawn.contains(r#"d="M62.0 36.8h0M386.6 36.8h0L388.0 36.8""#), "{drawn}");

@@ -2,7 +2,7 @@
 
 use super::status::RequestStatus;
 use sealane_core::diagnostics::requests::{
-    PodRequests, RequestCounts, RequestEdge, RequestSummary, RequestTally,
+    PodRequests, RequestCounts, RequestEdge, RequestSummary, RequestTally, ResponseStatus,
 };
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -77,7 +77,10 @@ pub(super) struct EdgeSeries {
 impl EdgeSeries {
     fn record(&mut self, status: RequestStatus, duration: Duration) {
         let grpc = status.grpc.map(|code| if code > MAX_GRPC_STATUS { GRPC_UNKNOWN } else { code });
-        self.counts.record(status.class(), u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+        self.counts.record(
+            ResponseStatus { http: status.http, grpc, outcome: status.class() },
+            u64::try_from(duration.as_micros()).ok(),
+        );
         self.duration_sum += duration;
         let mut status = StatusLabels { http: status.http, grpc };
         if self.statuses.len() >= MAX_STATUSES && self.statuses.iter().all(|(other, _)| *other != status) {
@@ -135,6 +138,7 @@ impl ServiceRequests {
             backend: labels.backend.unwrap_or(&self.service).clone(),
             route: labels.route.to_owned(),
             workload: text(labels.workload),
+            caller_service: None,
             peer_cluster: labels.peer_cluster.cloned(),
             peer_workload: text(labels.peer_workload),
             is_encrypted: labels.is_encrypted,
@@ -205,8 +209,8 @@ impl ServiceRequests {
         let pod = |(address, (requests, errors)): (IpAddr, _)| PodRequests {
             service: self.service.clone(),
             pod: address.to_string(),
-            requests,
-            errors,
+            address: None,
+            counts: RequestCounts { requests, failures: errors, ..RequestCounts::default() },
         };
         report.pods = std::mem::take(pods).into_iter().map(pod).collect();
         report
@@ -308,7 +312,7 @@ mod tests {
         for count in [3, 2] {
             (0..count).for_each(|_| record(&table, "", 500));
             let [(_, counts)] = &table.take_report().edges[..] else { panic!("not one edge") };
-            assert_eq!((counts.requests, counts.errors), (count, count));
+            assert_eq!((counts.requests, counts.failures), (count, count));
         }
         assert!((0..MAX_IDLE_REPORTS).all(|_| table.take_report() == RequestSummary::default()));
         assert_eq!((table.all().len(), table.edge_count.load(Ordering::Relaxed)), (0, 0));

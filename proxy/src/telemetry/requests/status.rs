@@ -45,13 +45,13 @@ impl RequestStatus {
     /// The class in which the agent's aggregates count the request.
     pub(crate) fn class(self) -> RequestOutcome {
         match self.outcome {
-            _ if self.http == 0 => RequestOutcome::Unanswered,
+            _ if self.http == 0 => RequestOutcome::Cancelled,
             Outcome::ApplicationFailure
             | Outcome::Timeout
             | Outcome::BrokenResponse
-            | Outcome::NotDelivered => RequestOutcome::Error,
+            | Outcome::NotDelivered => RequestOutcome::Failure,
             // A proxy's limit is an error of the service. A denial or an invalid request is the client's.
-            Outcome::RefusedByMesh if is_server_error(self.http, self.grpc) => RequestOutcome::Error,
+            Outcome::RefusedByMesh if is_server_error(self.http, self.grpc) => RequestOutcome::Failure,
             Outcome::Success | Outcome::Overload | Outcome::RefusedByMesh | Outcome::Cancelled => {
                 RequestOutcome::Success
             }

@@ -106,7 +106,7 @@ async fn grpc_call_times_out_before_and_after_its_head() {
     assert_eq!(read_body(&mut client_end.recv).await.unwrap().1.unwrap()["grpc-status"], "4");
     mesh.expect_requests(504, "4", 2).await;
     let report = mesh.chain.client.context.metrics.requests.edges.take_report();
-    assert_eq!(report.edges.iter().map(|(_, counts)| counts.errors).sum::<u64>(), 2);
+    assert_eq!(report.edges.iter().map(|(_, counts)| counts.failures).sum::<u64>(), 2);
 }
 
 /// Case 39.

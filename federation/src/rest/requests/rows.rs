@@ -1,0 +1,259 @@
+//! Filters and groups the agents' request summaries into the rows of `/requests`. Pure.
+
+use crate::rest::count;
+use crate::rest::pagination::ValueFilter;
+use sealane_api::requests::{EjectionRow, ProxyErrorRow, RequestGrouping, RequestLabels, RequestRow};
+use sealane_core::diagnostics::requests::{
+    EdgeEnd, RequestCounts, RequestEdge, RequestFlow, RequestRate, RequestSummary, ResponseStatus, flows,
+};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_core::state::State;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most proxy errors, and the most ejections, in a response.
+const MAX_CAUSES: usize = 100;
+
+/// [`RequestLabels`], borrowed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+struct RowKey<'a> {
+    service: Option<&'a ServiceKey>,
+    route: &'a str,
+    backend: Option<&'a ServiceKey>,
+    from: EdgeEnd<'a>,
+    to: EdgeEnd<'a>,
+    from_service: Option<&'a ServiceKey>,
+    pod: &'a str,
+    status: Option<ResponseStatus>,
+}
+
+fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+fn in_cluster(cluster: Option<&ClusterName>) -> EdgeEnd<'_> {
+    EdgeEnd { cluster, workload: "" }
+}
+
+impl<'a> RowKey<'a> {
+    fn of_service(service: &'a ServiceKey) -> Self {
+        RowKey { service: Some(service), ..RowKey::default() }
+    }
+
+    fn of_route(edge: &'a RequestEdge) -> Self {
+        RowKey { route: &edge.route, backend: Some(&edge.backend), ..RowKey::of_service(&edge.service) }
+    }
+
+    fn of_edge(edge: &'a RequestEdge, [from, to]: [EdgeEnd<'a>; 2]) -> Self {
+        RowKey { from, to, from_service: edge.caller_service.as_ref(), ..RowKey::of_route(edge) }
+    }
+
+    fn of_flow(flow: &RequestFlow<'a>) -> Self {
+        let from = EdgeEnd { cluster: flow.from_cluster, workload: flow.from_workload };
+        RowKey::of_edge(flow.edge, [from, EdgeEnd { cluster: flow.to_cluster, workload: flow.to_workload }])
+    }
+
+    fn labels(&self) -> RequestLabels {
+        RequestLabels {
+            service: self.service.map(ToString::to_string),
+            route: non_empty(self.route),
+            backend: self.backend.map(ToString::to_string),
+            from_cluster: self.from.cluster.map(ToString::to_string),
+            from_workload: non_empty(self.from.workload),
+            to_cluster: self.to.cluster.map(ToString::to_string),
+            to_workload: non_empty(self.to.workload),
+            from_service: self.from_service.map(ToString::to_string),
+            pod: non_empty(self.pod),
+            status: self.status.map(|status| status.http),
+            grpc_status: self.status.and_then(|status| status.grpc),
+            outcome: self.status.map(|status| status.outcome.into()),
+        }
+    }
+}
+
+/// Which requests a query asks for.
+pub(super) struct RequestFilter {
+    pub(super) service: Option<ServiceKey>,
+    pub(super) namespaces: ValueFilter<Namespace>,
+    pub(super) cluster: Option<ClusterName>,
+}
+
+impl RequestFilter {
+    fn admits(&self, key: &RowKey<'_>) -> bool {
+        let services = || key.service.into_iter().chain(key.backend);
+        let caller = || key.from.workload.split_once('/').and_then(|(name, _)| Namespace::parse(name).ok());
+        self.service.as_ref().is_none_or(|wanted| services().any(|service| service == wanted))
+            && self.admits_clusters(key)
+            && (services().any(|service| self.namespaces.admits(|| service.namespace.clone()))
+                || caller().is_some_and(|namespace| self.namespaces.admits(|| namespace)))
+    }
+
+    fn admits_clusters(&self, key: &RowKey<'_>) -> bool {
+        self.cluster.as_ref().is_none_or(|wanted| [key.from.cluster, key.to.cluster].contains(&Some(wanted)))
+    }
+}
+
+#[derive(Debug, Default)]
+struct RowSum {
+    rate: RequestRate,
+    has_plaintext: bool,
+}
+
+/// The requests that a filter admits.
+pub(super) struct RequestRows<'a> {
+    state: &'a State,
+    summaries: BTreeMap<&'a ClusterName, &'a RequestSummary>,
+    filter: RequestFilter,
+    flows: Vec<RequestFlow<'a>>,
+    /// The backends to which routes send the requests for the filter's service.
+    backends: BTreeSet<&'a ServiceKey>,
+}
+
+impl<'a> RequestRows<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        summaries: BTreeMap<&'a ClusterName, &'a RequestSummary>,
+        filter: RequestFilter,
+    ) -> Self {
+        let mut flows = flows(summaries.iter().map(|(cluster, summary)| (*cluster, *summary)));
+        flows.retain(|flow| filter.admits(&RowKey::of_flow(flow)));
+        let routed = flows.iter().filter(|flow| Some(&flow.edge.service) == filter.service.as_ref());
+        let backends = routed.map(|flow| &flow.edge.backend).collect();
+        RequestRows { state, summaries, filter, flows, backends }
+    }
+
+    /// Pods, ejections and called proxies know only the backend. They also count for the service that was dialled.
+    fn admits(&self, key: &RowKey<'a>) -> bool {
+        let is_backend = key.service.is_some_and(|service| self.backends.contains(service));
+        self.filter.admits(key) || (is_backend && self.filter.admits_clusters(key))
+    }
+
+    /// At most `limit` rows, and the number of the others.
+    pub(super) fn grouped(&self, by: RequestGrouping, limit: usize) -> (Vec<RequestRow>, u32) {
+        let sums = if by == RequestGrouping::Pod { self.sum_pods() } else { self.sum_flows(by) };
+        let mut kept: Vec<_> = sums.iter().collect();
+        kept.sort_by_key(|(_, sum)| sum.rate.counts.rank());
+        kept.truncate(limit);
+        kept.sort_by_key(|(key, _)| *key);
+        let rows = kept.into_iter().map(|(key, sum)| {
+            let RequestCounts { requests, failures, refused, cancelled, retries, .. } = sum.rate.counts;
+            let (encrypted, stats) = (!sum.has_plaintext, (&sum.rate).into());
+            RequestRow {
+                labels: key.labels(),
+                requests,
+                failures,
+                refused,
+                cancelled,
+                retries,
+                encrypted,
+                stats,
+            }
+        });
+        (rows.collect(), count(sums.len().saturating_sub(limit)))
+    }
+
+    fn sum_flows(&self, by: RequestGrouping) -> BTreeMap<RowKey<'a>, RowSum> {
+        let mut sums: BTreeMap<_, RowSum> = BTreeMap::new();
+        for flow in &self.flows {
+            let mut add = |key, counts: &RequestCounts| {
+                let sum = sums.entry(key).or_default();
+                sum.rate.add_counts(counts, flow.period_ms);
+                sum.has_plaintext |= !flow.edge.is_encrypted;
+            };
+            let (edge, dialled) = (RowKey::of_flow(flow), RowKey::of_service(&flow.edge.service));
+            let (from, to) = (in_cluster(flow.from_cluster), in_cluster(flow.to_cluster));
+            match by {
+                RequestGrouping::Service => {
+                    flow.services().for_each(|service| add(RowKey::of_service(service), flow.counts))
+                }
+                RequestGrouping::Route => add(RowKey::of_route(flow.edge), flow.counts),
+                RequestGrouping::Caller => add(RowKey { from: edge.from, ..dialled }, flow.counts),
+                RequestGrouping::Cluster => add(RowKey { from, to, ..RowKey::default() }, flow.counts),
+                RequestGrouping::Edge => add(edge, flow.counts),
+                RequestGrouping::Pod => {
+                    add(RowKey { to, ..RowKey::of_service(&flow.edge.backend) }, flow.counts)
+                }
+                RequestGrouping::Status => {
+                    let asked =
+                        flow.services().find(|service| Some(*service) == self.filter.service.as_ref());
+                    let service = asked.map_or(dialled, RowKey::of_service);
+                    by_status(flow.counts)
+                        .for_each(|(status, counts)| add(RowKey { status, ..service }, &counts));
+                }
+            }
+        }
+        sums
+    }
+
+    fn sum_pods(&self) -> BTreeMap<RowKey<'a>, RowSum> {
+        // Only the flows to a pod's cluster say whether its requests were encrypted.
+        let (clusters, mut sums) = (self.sum_flows(RequestGrouping::Pod), BTreeMap::<_, RowSum>::new());
+        for (cluster, summary) in &self.summaries {
+            for pod in &summary.pods {
+                let key = RowKey { to: in_cluster(Some(cluster)), ..RowKey::of_service(&pod.service) };
+                if self.admits(&key) {
+                    let sum = sums.entry(RowKey { pod: &pod.pod, ..key }).or_default();
+                    sum.rate.add_counts(&pod.counts, summary.period_ms);
+                    sum.has_plaintext = clusters.get(&key).is_some_and(|flows| flows.has_plaintext);
+                }
+            }
+        }
+        sums
+    }
+
+    pub(super) fn omitted(&self) -> u64 {
+        self.summaries.values().map(|summary| summary.omitted).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn proxy_errors(&self) -> Vec<ProxyErrorRow> {
+        let all = self.summaries.iter().flat_map(|(cluster, summary)| {
+            summary
+                .proxy_errors
+                .iter()
+                .map(|error| (RowKey::of_edge(&error.edge, error.edge.ends(cluster)), error))
+        });
+        let mut errors: Vec<_> = all.filter(|(key, _)| self.admits(key)).collect();
+        errors.sort_by_key(|(_, error)| Reverse(error.count));
+        let rows = errors.into_iter().take(MAX_CAUSES).map(|(key, error)| ProxyErrorRow {
+            labels: key.labels(),
+            cause: error.cause.as_str().to_owned(),
+            object: non_empty(&error.object),
+            message: error.message.clone(),
+            request: non_empty(&error.request),
+            requests: error.count,
+        });
+        rows.collect()
+    }
+
+    pub(super) fn ejections(&self) -> Vec<EjectionRow> {
+        let all = self
+            .summaries
+            .iter()
+            .flat_map(|(caller, summary)| summary.ejections.iter().map(|ejection| (*caller, ejection)));
+        let admitted = all.filter(|(caller, ejection)| {
+            let (from, to) = (in_cluster(Some(caller)), in_cluster(Some(&ejection.cluster)));
+            self.admits(&RowKey { from, to, ..RowKey::of_service(&ejection.service) })
+        });
+        let rows = admitted.take(MAX_CAUSES).map(|(caller, ejection)| EjectionRow {
+            service: ejection.service.to_string(),
+            cluster: ejection.cluster.to_string(),
+            pod: ejection.pod(self.state, self.summaries.get(&ejection.cluster).copied()),
+            from_cluster: caller.to_string(),
+            proxies: ejection.proxies,
+        });
+        rows.collect()
+    }
+}
+
+/// Splits counts by status. The requests of older proxies have none.
+fn by_status(counts: &RequestCounts) -> impl Iterator<Item = (Option<ResponseStatus>, RequestCounts)> {
+    let mut rest = RequestCounts { latency: Default::default(), retries: 0, ..counts.clone() };
+    let mut parts = Vec::new();
+    for (status, count) in &counts.statuses {
+        let mut part = RequestCounts::default();
+        part.record_many(*status, *count);
+        rest = rest.since(&part);
+        parts.push((Some(*status), part));
+    }
+    parts.into_iter().chain((rest.requests > 0).then_some((None, rest)))
+}
