@@ -1,6 +1,7 @@
 //! The command-line arguments and subcommands.
 
 mod examples;
+mod help;
 mod unused_globals;
 
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
@@ -65,8 +66,15 @@ impl Args {
     #[must_use]
     pub fn read() -> Self {
         Args::try_read(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| {
-            let is_help = error.kind() == ErrorKind::DisplayHelp;
-            let described = if is_help { command_with_descriptions().try_get_matches().err() } else { None };
+            let is_help = matches!(
+                error.kind(),
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            );
+            let described = if is_help {
+                help::lay_out(command_with_descriptions()).try_get_matches().err()
+            } else {
+                None
+            };
             fix_suggestion(described.unwrap_or(error)).exit()
         })
     }
@@ -190,7 +198,7 @@ pub enum Command {
         #[command(flatten)]
         request: RequestArgs,
     },
-    /// Show the success rate, requests a second and latency of each service, route, caller or cluster.
+    /// Show the success rate, requests a second and latency of each service, route, caller, cluster, pod or status.
     #[command(after_help = stat::HELP)]
     Stat(StatArgs),
     /// Show the requests of a service as they happen, from both ends and all clusters that allow it.
@@ -222,7 +230,7 @@ pub enum Command {
     /// List the sidecars, workers and gateways of a Kubernetes cluster with their versions, and show which are outdated.
     #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
-    /// Open the web UI: problems, clusters, services, certificates and changes.
+    /// Open the web UI: traffic, problems, the service graph, routes, clusters and changes.
     #[command(after_help = ui::HELP)]
     Ui(UiArgs),
     /// Create join tokens for clusters and servers.

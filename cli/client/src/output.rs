@@ -74,11 +74,16 @@ pub fn write(text: &str) -> Result<bool> {
 /// Formats a table without borders, in the style of `kubectl`.
 #[must_use]
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    table_of_columns(&header, rows.into_iter().map(Vec::from))
+}
+
+/// A [`table`] whose columns are known only at run time.
+pub fn table_of_columns(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(header.map(str::to_uppercase));
+    table.set_header(header.iter().map(|name| name.to_uppercase()));
     for row in rows {
-        table.add_row(row.map(one_line));
+        table.add_row(row.into_iter().map(one_line));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));

@@ -52,7 +52,7 @@ fn parse_help(command: &str, help: &str) -> Interfaces {
             section = text;
         } else if section.starts_with("Example") || !section.ends_with(':') {
             continue;
-        } else if section == "Commands:" {
+        } else if section.to_lowercase().ends_with("commands:") {
             let name = text.split(' ').next().filter(|name| indent == 2 && *name != "help");
             found.extend(name.map(|name| format!("command {command} {name}")));
             continue;

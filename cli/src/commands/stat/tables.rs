@@ -1,0 +1,178 @@
+//! The tables that `sealane stat` prints.
+
+use sealane_api::requests::{Outcome, RequestRow, Requests};
+use sealane_client::output::{self, or_dash};
+
+/// The most proxy errors that are printed. `-o json` has more.
+const MAX_PRINTED_ERRORS: usize = 10;
+
+/// What a row is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum StatGrouping {
+    /// A service.
+    Service,
+    /// A service, a route and a backend.
+    Route,
+    /// A service and a calling workload.
+    Caller,
+    /// A calling and a called cluster.
+    Cluster,
+    /// A called pod. Each attempt of a retried request counts.
+    Pod,
+    /// A service and an HTTP or gRPC status.
+    Status,
+}
+
+/// A heading, and the cell of each row.
+#[derive(Clone, Copy)]
+struct Column(&'static str, fn(&RequestRow) -> String);
+
+const SERVICE: Column = Column("service", |row| or_dash(row.labels.service.as_ref()));
+const ROUTE: Column = Column("route", |row| or_dash(row.labels.route.as_ref()));
+const BACKEND: Column = Column("backend", |row| or_dash(row.labels.backend.as_ref()));
+const FROM_CLUSTER: Column = Column("from cluster", |row| or_dash(row.labels.from_cluster.as_ref()));
+const CALLER: Column = Column("caller", |row| or_dash(row.labels.from_workload.as_ref()));
+const TO_CLUSTER: Column = Column("to cluster", |row| or_dash(row.labels.to_cluster.as_ref()));
+const POD: Column = Column("pod", |row| or_dash(row.labels.pod.as_ref()));
+const STATUS: Column = Column("status", |row| row.labels.status_text());
+const OUTCOME: Column = Column("outcome", |row| or_dash(row.labels.outcome.map(Outcome::as_str)));
+const REQUESTS: Column = Column("requests", |row| row.requests.to_string());
+const RATE: Column = Column("rps", |row| row.stats.rate_text());
+/// Scripts may select columns by position, so new ones go to the end.
+const FIGURES: [Column; 9] = [
+    Column("success", |row| row.stats.success_text()),
+    RATE,
+    Column("p50", |row| quantile(row.stats.p50_us)),
+    Column("p99", |row| quantile(row.stats.p99_us)),
+    Column("failed", |row| row.failures.to_string()),
+    Column("mtls", |row| if row.encrypted { "yes" } else { "no" }.to_owned()),
+    Column("refused", |row| row.refused.to_string()),
+    Column("cancelled", |row| row.cancelled.to_string()),
+    Column("retries", |row| row.retries.to_string()),
+];
+
+fn columns(by: StatGrouping) -> Vec<Column> {
+    let with_figures = |labels: &[Column]| [labels, &FIGURES].concat();
+    // Callers retry, and a pod sees only the attempts.
+    let [without_retries @ .., _] = FIGURES;
+    match by {
+        StatGrouping::Service => with_figures(&[SERVICE]),
+        StatGrouping::Route => with_figures(&[SERVICE, ROUTE, BACKEND]),
+        StatGrouping::Caller => with_figures(&[SERVICE, FROM_CLUSTER, CALLER]),
+        StatGrouping::Cluster => with_figures(&[FROM_CLUSTER, TO_CLUSTER]),
+        StatGrouping::Pod => {
+            [&[SERVICE, Column("cluster", TO_CLUSTER.1), POD][..], &without_retries].concat()
+        }
+        StatGrouping::Status => vec![SERVICE, STATUS, OUTCOME, RATE, REQUESTS],
+    }
+}
+
+/// Formats microseconds.
+pub(crate) fn latency(us: u64) -> String {
+    match us as f64 / 1_000.0 {
+        ms @ ..10.0 => format!("{ms:.1}ms"),
+        ms @ ..1_000.0 => format!("{ms:.0}ms"),
+        ms => format!("{:.1}s", ms / 1_000.0),
+    }
+}
+
+fn quantile(us: u64) -> String {
+    or_dash((us > 0).then(|| latency(us)))
+}
+
+pub(super) fn text(answer: &Requests, by: StatGrouping) -> String {
+    let Requests { more, omitted, .. } = *answer;
+    let sections = [
+        Some(rows(&answer.rows, by)),
+        (more > 0).then(|| format!("{more} more rows are not shown: filter by namespace or cluster")),
+        (!answer.proxy_errors.is_empty()).then(|| proxy_errors(answer)),
+        (!answer.ejections.is_empty()).then(|| ejections(answer)),
+        (omitted > 0).then(|| format!("{omitted} requests are in no row, because there are too many edges")),
+        (!answer.unanswered.is_empty()).then(|| {
+            "some clusters may be missing, because a server did not respond: see `sealane status`".to_owned()
+        }),
+    ];
+    Vec::from_iter(sections.into_iter().flatten()).join("\n\n")
+}
+
+fn rows(rows: &[RequestRow], by: StatGrouping) -> String {
+    if rows.is_empty() {
+        let reached = if by == StatGrouping::Pod { " reached a pod" } else { "" };
+        return format!(
+            "no requests{reached} in the last minute. Only HTTP and gRPC requests that cross a sidecar or a gateway are counted"
+        );
+    }
+    let columns = columns(by);
+    let header: Vec<_> = columns.iter().map(|column| column.0).collect();
+    output::table_of_columns(
+        &header,
+        rows.iter().map(|row| columns.iter().map(|column| column.1(row)).collect()),
+    )
+}
+
+fn proxy_errors(answer: &Requests) -> String {
+    let rows = answer.proxy_errors.iter().take(MAX_PRINTED_ERRORS).map(|error| {
+        let labels = &error.labels;
+        let request = error.request.as_ref().map(|request| format!("{request}: ")).unwrap_or_default();
+        let [service, cluster, caller] = [&labels.service, &labels.from_cluster, &labels.from_workload]
+            .map(|label| or_dash(label.as_ref()));
+        [service, cluster, caller, error.requests.to_string(), error.cause.clone(), request + &error.message]
+    });
+    let table = output::table(["service", "from cluster", "caller", "requests", "cause", "latest"], rows);
+    let more = if answer.proxy_errors.len() > MAX_PRINTED_ERRORS {
+        " (the most frequent; `-o json` has more)"
+    } else {
+        ""
+    };
+    format!("Errors that the proxies answered themselves{more}:\n{table}")
+}
+
+fn ejections(answer: &Requests) -> String {
+    let rows = answer.ejections.iter().cloned().map(|ejection| {
+        let pod = ejection.pod.unwrap_or_else(|| "all".to_owned());
+        [ejection.service, ejection.cluster, pod, ejection.from_cluster, ejection.proxies.to_string()]
+    });
+    format!(
+        "Ejected pods:\n{}",
+        output::table(["service", "cluster", "pod", "from cluster", "proxies"], rows)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_row_of_an_older_server_has_the_labels_of_its_grouping() {
+        let row = json!({"service": "shop/cart", "backend": "shop/v2", "requests": 1200, "failures": 6, "encrypted": true,
+            "per_second": 20.0, "success_rate": 0.995, "p50_us": 1800, "p99_us": 2_400_000});
+        let answer = json!({"revision": "1.1", "unanswered": [], "rows": [row], "more": 0, "omitted": 0});
+        let expected = "SERVICE    ROUTE  BACKEND  SUCCESS  RPS   P50    P99   FAILED  MTLS  REFUSED  CANCELLED  RETRIES\n\
+                        shop/cart  -      shop/v2  99.5%    20.0  1.8ms  2.4s  6       yes   0        0          0";
+        assert_eq!(text(&serde_json::from_value(answer).unwrap(), StatGrouping::Route), expected);
+    }
+
+    #[test]
+    fn refusals_are_no_success_and_come_with_their_cause() {
+        let row = json!({"service": "shop/cart", "requests": 60, "failures": 0, "refused": 60, "encrypted": true,
+            "per_second": 1.0, "success_rate": 0, "refused_rate": 1, "p50_us": 0, "p99_us": 0});
+        let error = json!({"service": "shop/cart", "cause": "no_route", "message": "no rule", "request": "GET /a", "requests": 60});
+        let ejection =
+            json!({"service": "shop/cart", "cluster": "west", "from_cluster": "east", "proxies": 2});
+        let answer = json!({"revision": "1.1", "unanswered": [], "rows": [row], "more": 0, "omitted": 0,
+            "proxy_errors": [error], "ejections": [ejection]});
+        let expected = "\
+SERVICE    SUCCESS  RPS  P50  P99  FAILED  MTLS  REFUSED  CANCELLED  RETRIES
+shop/cart  -        1.0  -    -    0       yes   60       0          0
+
+Errors that the proxies answered themselves:
+SERVICE    FROM CLUSTER  CALLER  REQUESTS  CAUSE     LATEST
+shop/cart  -             -       60        no_route  GET /a: no rule
+
+Ejected pods:
+SERVICE    CLUSTER  POD  FROM CLUSTER  PROXIES
+shop/cart  west     all  east          2";
+        assert_eq!(text(&serde_json::from_value(answer).unwrap(), StatGrouping::Service), expected);
+    }
+}
