@@ -75,7 +75,7 @@ fn group_key(problem: &Problem) -> Option<ProblemGroupKey<'_>> {
 
 /// Writes a problem, and the number of further similar ones.
 fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis) {
-    let Problem { code, severity, subject, since, affects, message, next_step, docs } = problem;
+    let Problem { code, severity, subject, since, affects, message, next_step, docs, .. } = problem;
     let since =
         since.as_ref().map(|since| format!(", since {}", time_with_age(since, now))).unwrap_or_default();
     let head = format!("{}: {subject}: {code}{since}", severity.as_str());

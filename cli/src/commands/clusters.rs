@@ -1,7 +1,7 @@
 //! `sealane clusters`.
 
 use anyhow::Result;
-use sealane_api::{Added, Cluster, OneCluster};
+use sealane_api::{Added, Cluster, LeaseState, OneCluster};
 use sealane_client::output::{self, OutputFormat, ago, or_dash};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
@@ -16,7 +16,7 @@ pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
     output::print(format, &clusters, |answer| {
         let header = [
             "name",
-            "standing",
+            "state",
             "lease",
             "since",
             "last heartbeat",
@@ -58,7 +58,7 @@ fn row(c: &Cluster) -> [String; 10] {
     [
         c.name.clone(),
         super::enum_label(&c.standing),
-        super::enum_label(&c.lease.state),
+        lease_state(c),
         or_dash(c.lease.since_ms.map(since)),
         or_dash(c.last_heard_ms.map(since)),
         c.network.clone(),
@@ -80,9 +80,16 @@ fn since(ms: u64) -> String {
     format!("{} ago", ago(Duration::from_millis(ms)))
 }
 
+fn lease_state(c: &Cluster) -> String {
+    match c.lease.state {
+        LeaseState::Lapsed => "expired".to_owned(),
+        state => super::enum_label(&state),
+    }
+}
+
 fn lease(c: &Cluster) -> String {
     let since = c.lease.since_ms.map(|ms| format!(", since {}", since(ms))).unwrap_or_default();
-    format!("{}{since}", super::enum_label(&c.lease.state))
+    format!("{}{since}", lease_state(c))
 }
 
 /// Shows the details of one cluster.
@@ -114,7 +121,7 @@ fn text(c: &Cluster) -> String {
         ("name", format!("{} (id {})", c.name, c.id)),
         ("trust domain", c.trust_domain.clone()),
         ("kube-system UID", or_dash(c.uid.as_ref())),
-        ("standing", super::enum_label(&c.standing)),
+        ("state", super::enum_label(&c.standing)),
         ("lease", lease(c)),
         ("session", or_dash(session)),
         ("certificate until", certificate(c)),
@@ -127,7 +134,7 @@ fn text(c: &Cluster) -> String {
         text.push_str(&format!("{key:<18} {value}\n"));
     }
     for error in c.view.iter().flat_map(|view| view.error.lines()) {
-        text.push_str(&format!("{:<18} {error}\n", "trouble"));
+        text.push_str(&format!("{:<18} {error}\n", "error"));
     }
     for gateway in &c.gateways {
         let ready = match (gateway.ready, gateway.draining) {
@@ -157,8 +164,8 @@ fn text(c: &Cluster) -> String {
     }
     for witness in &c.witnesses {
         text.push_str(&format!(
-            "{:<18} {} reports {}\n",
-            "witness",
+            "{:<18} {}, which finds it {}\n",
+            "probed by",
             witness.cluster,
             super::enum_label(&witness.says)
         ));
@@ -169,7 +176,7 @@ fn text(c: &Cluster) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use sealane_api::{Gateway, Lease, LeaseState, Locality, Standing};
+    use sealane_api::{Gateway, Lease, Locality, Standing};
 
     pub(in crate::commands) fn cluster(
         standing: Standing,
@@ -211,7 +218,7 @@ pub(super) mod tests {
         let expired = cluster(Standing::Suspect, LeaseState::Lapsed, Some(7_000));
         let text = text(&Cluster { certificate_expired: true, ..expired });
         assert!(text.contains("\ncertificate until  2026-11-28T11:40:34Z (expired)\n"), "{text}");
-        assert!(text.contains("\nlease              lapsed, since 7s ago\n"), "{text}");
+        assert!(text.contains("\nlease              expired, since 7s ago\n"), "{text}");
     }
 
     #[test]

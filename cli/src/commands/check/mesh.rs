@@ -47,7 +47,8 @@ fn evaluate(cluster: &ClusterSnapshot) -> Vec<CheckGroup> {
         }
         CheckGroup { name, checks }
     };
-    let no_conflict = format!("no NetworkPolicy blocks port {INBOUND_PORT}, and no port rule would lapse");
+    let no_conflict =
+        format!("no NetworkPolicy blocks port {INBOUND_PORT}, and no port rule would lose its effect");
     let mut groups = vec![CheckGroup { name: "webhook", checks: vec![check_webhook(cluster.webhook)] }];
     if cluster.mode == CheckedMode::Node {
         groups.push(CheckGroup { name: "node proxy", checks: node_proxy::check(cluster) });

@@ -257,3 +257,62 @@ fn by_status(counts: &RequestCounts) -> impl Iterator<Item = (Option<ResponseSta
     }
     parts.into_iter().chain((rest.requests > 0).then_some((None, rest)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, PodRequests, RequestOutcome};
+    use sealane_core::diagnostics::summary::ConnectionSide;
+    use sealane_core::testing::{key, name};
+
+    #[test]
+    fn the_dialled_service_has_the_statuses_pods_and_ejections_of_its_backend() {
+        let mut counts = RequestCounts { requests: 7, failures: 1, ..RequestCounts::default() };
+        counts.record_many(ResponseStatus { http: 404, grpc: None, outcome: RequestOutcome::Success }, 2);
+        counts.record_many(ResponseStatus { http: 404, grpc: None, outcome: RequestOutcome::Refused }, 3);
+        let edge = RequestEdge {
+            side: ConnectionSide::Calling,
+            service: key("shop/cart"),
+            backend: key("shop/canary"),
+            route: String::new(),
+            workload: String::new(),
+            caller_service: None,
+            peer_cluster: Some(name("west")),
+            peer_workload: String::new(),
+            is_encrypted: true,
+        };
+        let address = [10, 0, 0, 1].into();
+        let ejection = Ejection {
+            service: key("shop/canary"),
+            cluster: name("west"),
+            target: EjectedTarget::Address(address),
+            proxies: 1,
+        };
+        let pod = |service, address| PodRequests {
+            service: key(service),
+            pod: format!("{service}-1"),
+            address,
+            counts: counts.clone(),
+        };
+        let west = RequestSummary {
+            pods: vec![pod("shop/other", None), pod("shop/canary", Some(address))],
+            ..Default::default()
+        };
+        let east =
+            RequestSummary { edges: vec![(edge, counts)], ejections: vec![ejection], ..Default::default() };
+        let (state, names) = (State::default(), [name("east"), name("west")]);
+        let namespaces = ValueFilter::of("namespace", None).ok().unwrap();
+        let filter = RequestFilter { service: Some(key("shop/cart")), namespaces, cluster: None };
+        let rows = RequestRows::new(&state, names.iter().zip([&east, &west]).collect(), filter);
+
+        let status = |row: RequestRow| {
+            format!("{} {} {} {}", row.labels.status_text(), row.requests, row.failures, row.refused)
+        };
+        let statuses: Vec<_> = rows.grouped(RequestGrouping::Status, 9).0.into_iter().map(status).collect();
+        assert_eq!(statuses, ["not reported 7 1 0", "404 2 0 0", "404 3 0 3"]);
+        let pods: Vec<_> =
+            rows.grouped(RequestGrouping::Pod, 9).0.into_iter().map(|row| row.labels.pod).collect();
+        assert_eq!(pods, [Some("shop/canary-1".to_owned())]);
+        assert_eq!(Vec::from_iter(rows.ejections().into_iter().map(|row| row.pod)), pods);
+    }
+}

@@ -1,4 +1,4 @@
-//! Finds the NetworkPolicies that would block the sidecars' ports, and those whose port rules would lapse. Pure.
+//! Finds the NetworkPolicies that would block the sidecars' ports, and those whose port rules would lose their effect. Pure.
 //!
 //! Calls between meshed pods all use the sidecar's inbound port, whatever the application's port is.
 
@@ -141,7 +141,7 @@ fn describe(effect: Effect, subject: &str, calls: &str) -> CheckResult {
         ),
         Effect::PortRulesLapse => CheckResult::warning(
             format!(
-                "the port rules of {subject} would lapse: port {INBOUND_PORT} also carries calls {calls}"
+                "the port rules of {subject} would lose their effect: port {INBOUND_PORT} also carries calls {calls}"
             ),
             "restrict these ports with the ports of an AccessPolicy",
         ),

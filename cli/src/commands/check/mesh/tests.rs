@@ -295,7 +295,8 @@ fn ingress_port_rules_block_the_sidecar_or_lapse() {
     };
     let web = || json!({"podSelector": {"matchLabels": {"app": "web"}}});
     let blocked = (Failed, "shop/p (Ingress) would block port 15008 from shop/web to shop/cart");
-    let lapses = (Warning, "would lapse: port 15008 also carries calls from shop/web to shop/cart:9090");
+    let lapses =
+        (Warning, "would lose their effect: port 15008 also carries calls from shop/web to shop/cart:9090");
     let passed = [(Passed, "no NetworkPolicy")];
     check(web(), json!([{"port": "api"}]), &[blocked, lapses]);
     check(web(), json!([{"port": 8080}, {"port": 15008}]), &[lapses]);
