@@ -31,6 +31,8 @@ pub(super) struct RequestsQuery {
     by: Option<RequestGrouping>,
     /// Only requests for this service or backend, as NAMESPACE/NAME.
     service: Option<String>,
+    /// Only requests that the pods of this service sent, as NAMESPACE/NAME.
+    from_service: Option<String>,
     /// Only requests from or to these namespaces, separated by commas.
     namespace: Option<String>,
     /// Only requests from or to this cluster or foreign mesh.
@@ -46,8 +48,14 @@ pub(super) async fn requests(
     reading: ReadContext,
     QueryParams(query): QueryParams<RequestsQuery>,
 ) -> Result<ApiJson<Requests>, ApiErrorResponse> {
-    let service = query.service.as_deref().map(ServiceKey::parse).transpose();
-    let service = service.map_err(|error| ApiErrorResponse::invalid(format!("service: {error}")))?;
+    let parse = |field: &str, value: Option<&str>| {
+        value
+            .map(ServiceKey::parse)
+            .transpose()
+            .map_err(|error| ApiErrorResponse::invalid(format!("{field}: {error}")))
+    };
+    let service = parse("service", query.service.as_deref())?;
+    let from_service = parse("from_service", query.from_service.as_deref())?;
     let namespaces = ValueFilter::<Namespace>::of("namespace", query.namespace.as_deref())?;
     let limit = Some(query.limit.unwrap_or(DEFAULT_ROWS)).filter(|limit| (1..=MAX_ROWS).contains(limit));
     let limit =
@@ -61,7 +69,7 @@ pub(super) async fn requests(
     };
     let cluster = query.cluster.map(cluster_or_mesh).transpose()?;
     let unanswered = super::problems::unanswered(&collected);
-    let filter = RequestFilter { service, namespaces, cluster };
+    let filter = RequestFilter { service, from_service, namespaces, cluster };
     let computed = reading.compute(move |reading| {
         let summaries = collected.requests(&reading.state).collect();
         let all = RequestRows::new(&reading.state, summaries, filter);

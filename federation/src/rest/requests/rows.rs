@@ -74,6 +74,7 @@ impl<'a> RowKey<'a> {
 /// Which requests a query asks for.
 pub(super) struct RequestFilter {
     pub(super) service: Option<ServiceKey>,
+    pub(super) from_service: Option<ServiceKey>,
     pub(super) namespaces: ValueFilter<Namespace>,
     pub(super) cluster: Option<ClusterName>,
 }
@@ -83,6 +84,7 @@ impl RequestFilter {
         let services = || key.service.into_iter().chain(key.backend);
         let caller = || key.from.workload.split_once('/').and_then(|(name, _)| Namespace::parse(name).ok());
         self.service.as_ref().is_none_or(|wanted| services().any(|service| service == wanted))
+            && self.from_service.as_ref().is_none_or(|wanted| key.from_service == Some(wanted))
             && self.admits_clusters(key)
             && (services().any(|service| self.namespaces.admits(|| service.namespace.clone()))
                 || caller().is_some_and(|namespace| self.namespaces.admits(|| namespace)))
@@ -263,7 +265,7 @@ mod tests {
     use super::*;
     use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, PodRequests, RequestOutcome};
     use sealane_core::diagnostics::summary::ConnectionSide;
-    use sealane_core::testing::{key, name};
+    use sealane_core::testing::{TestFederation, key, name};
 
     #[test]
     fn the_dialled_service_has_the_statuses_pods_and_ejections_of_its_backend() {
@@ -300,9 +302,10 @@ mod tests {
         };
         let east =
             RequestSummary { edges: vec![(edge, counts)], ejections: vec![ejection], ..Default::default() };
-        let (state, names) = (State::default(), [name("east"), name("west")]);
+        let (state, names) = (TestFederation::new().state, [name("east"), name("west")]);
         let namespaces = ValueFilter::of("namespace", None).ok().unwrap();
-        let filter = RequestFilter { service: Some(key("shop/cart")), namespaces, cluster: None };
+        let filter =
+            RequestFilter { service: Some(key("shop/cart")), from_service: None, namespaces, cluster: None };
         let rows = RequestRows::new(&state, names.iter().zip([&east, &west]).collect(), filter);
 
         let status = |row: RequestRow| {
