@@ -7,8 +7,9 @@ mod traffic;
 
 use crate::field::Field;
 use crate::inventory::{Inventory, ServiceRef};
-use crate::matches::{RequestMatch, TextMatch, escape, read_methods};
+use crate::matches::{RequestMatch, TextMatch, read_methods};
 use crate::output::Output;
+use crate::re2::escape;
 
 const GROUP: &str = "consul.hashicorp.com";
 

@@ -10,6 +10,9 @@ use std::path::Path;
 pub(crate) const SEALANE_VERSION: &str = "sealane.dev/v1alpha1";
 pub(crate) const GATEWAY_VERSION: &str = "gateway.networking.k8s.io/v1";
 
+/// A field of a TrafficPolicy, such as `["retries", "budgetPercent"]`.
+pub(crate) type SettingPath = [&'static str; 2];
+
 /// An object without its empty fields.
 pub(crate) fn manifest(version: &str, kind: &str, (namespace, name): (&str, &str), mut spec: Value) -> Value {
     prune(&mut spec);

@@ -1,7 +1,7 @@
 //! Conditions on requests, as sets: whether one contains another, and what two have in common.
 
 use crate::field::Field;
-use crate::re2;
+use crate::re2::{self, escape};
 use sealane_route::limits::MAX_REGEX_LENGTH;
 use sealane_route::matches::Pattern;
 use serde_json::{Value, json};
@@ -169,11 +169,6 @@ pub(crate) fn read_methods<'a>(field: &Field<'a>) -> Vec<&'a str> {
         field.fail(format!("has more than {MAX_METHODS} items"));
     }
     methods.into_iter().take(MAX_METHODS).collect()
-}
-
-/// Escapes a text for a regular expression. A hyphen is special only in a class.
-pub(crate) fn escape(text: &str) -> String {
-    regex::escape(text).replace("\\-", "-")
 }
 
 /// One alternative of a rule. The default matches every request.

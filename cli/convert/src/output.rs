@@ -4,7 +4,7 @@ use crate::access::AccessPolicies;
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, Service, ServiceRef, list};
 use crate::labels::{Labels, is_mesh_label};
-use crate::manifest::{manifest, reference};
+use crate::manifest::{SettingPath, manifest, reference};
 use crate::traffic_policy::PolicyDraft;
 use sealane_core::name::ServiceName;
 use sealane_route::object::GATEWAY_GROUP;
@@ -53,6 +53,21 @@ impl<'a> Output<'a> {
             policies: BTreeMap::new(),
             objects: Vec::new(),
         }
+    }
+
+    pub(crate) fn policy(&mut self, service: &ServiceRef) -> &mut PolicyDraft<'a> {
+        self.policies.entry(service.clone()).or_default()
+    }
+
+    /// See [`PolicyDraft::set`].
+    pub(crate) fn set_policy(
+        &mut self,
+        field: &Field<'a>,
+        service: &ServiceRef,
+        path: SettingPath,
+        value: Value,
+    ) -> bool {
+        self.policy(service).set(field, service, path, value)
     }
 
     pub(crate) fn add(&mut self, sources: Vec<&'a InputObject>, object: Value) {

@@ -1,8 +1,6 @@
 //! Translates regular expressions from the syntax of RE2, which Envoy uses, to that of Rust's `regex`. An invalid expression
 //! stays invalid.
 
-use crate::matches::escape;
-
 pub(crate) fn translate(mut rest: &str) -> String {
     let mut result = String::new();
     while !rest.is_empty() {
@@ -91,4 +89,9 @@ fn class(rest: &mut &str) -> String {
         }
     }
     format!("{start}{members}")
+}
+
+/// Escapes a text for a regular expression. A hyphen is special only in a class.
+pub(crate) fn escape(text: &str) -> String {
+    regex::escape(text).replace("\\-", "-")
 }

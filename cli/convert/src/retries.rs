@@ -2,7 +2,7 @@
 
 use crate::field::Field;
 use crate::inventory::ServiceRef;
-use crate::traffic_policy::SettingPath;
+use crate::manifest::SettingPath;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -2,14 +2,10 @@
 
 use crate::field::Field;
 use crate::inventory::{Inventory, ServiceRef};
-use crate::manifest::{SEALANE_VERSION, check_manifest, manifest, reference};
-use crate::output::Output;
+use crate::manifest::{SEALANE_VERSION, SettingPath, check_manifest, manifest, reference};
 use crate::protocol::PortProtocol;
 use crate::retries::{GrpcRetries, common_grpc_retries};
 use serde_json::{Value, json};
-
-/// A field of a TrafficPolicy, such as `["retries", "budgetPercent"]`.
-pub(crate) type SettingPath = [&'static str; 2];
 
 #[derive(Debug, Default)]
 pub(crate) struct PolicyDraft<'a> {
@@ -19,7 +15,27 @@ pub(crate) struct PolicyDraft<'a> {
     pub(crate) has_http_route: bool,
 }
 
-impl PolicyDraft<'_> {
+impl<'a> PolicyDraft<'a> {
+    /// Sets a field of the TrafficPolicy. The first value holds. Returns whether it is this one.
+    pub(crate) fn set(
+        &mut self,
+        field: &Field<'a>,
+        service: &ServiceRef,
+        path: SettingPath,
+        value: Value,
+    ) -> bool {
+        let settings = &mut self.settings;
+        let is_taken = settings.iter().any(|(_, other, first)| *other == path && *first != value);
+        match is_taken {
+            true => field.warn(format!(
+                "is left out: the TrafficPolicy of {service} has another value for {}",
+                path.join(".")
+            )),
+            false => settings.push((field.clone(), path, value)),
+        }
+        !is_taken
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.settings.is_empty() && self.grpc_retries.iter().all(Option::is_none)
     }
@@ -60,30 +76,4 @@ pub(crate) fn policy_manifest(
     let mut spec = json!({"targetRef": reference(service, None, &service.namespace)});
     settings.for_each(|([group, name], value)| spec[group][name] = value);
     manifest(SEALANE_VERSION, "TrafficPolicy", (&service.namespace, &service.name), spec)
-}
-
-impl<'a> Output<'a> {
-    pub(crate) fn policy(&mut self, service: &ServiceRef) -> &mut PolicyDraft<'a> {
-        self.policies.entry(service.clone()).or_default()
-    }
-
-    /// Sets a field of a Service's TrafficPolicy. The first value holds. Returns whether it is this one.
-    pub(crate) fn set_policy(
-        &mut self,
-        field: &Field<'a>,
-        service: &ServiceRef,
-        path: SettingPath,
-        value: Value,
-    ) -> bool {
-        let settings = &mut self.policy(service).settings;
-        let is_taken = settings.iter().any(|(_, other, first)| *other == path && *first != value);
-        match is_taken {
-            true => field.warn(format!(
-                "is left out: the TrafficPolicy of {service} has another value for {}",
-                path.join(".")
-            )),
-            false => settings.push((field.clone(), path, value)),
-        }
-        !is_taken
-    }
 }

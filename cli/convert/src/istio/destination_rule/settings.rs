@@ -2,8 +2,8 @@
 
 use crate::field::{Field, InputObject};
 use crate::inventory::ServiceRef;
-use crate::manifest::check_manifest;
-use crate::traffic_policy::{SettingPath, policy_manifest};
+use crate::manifest::{SettingPath, check_manifest};
+use crate::traffic_policy::policy_manifest;
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::BTreeMap;
