@@ -149,10 +149,9 @@ impl Enrolment {
             let is_terminating = *terminating.borrow_and_update();
             self.reap_workers();
             if is_terminating && !self.is_handed_over {
-                let peer = self.node.handover.ask_peers(self.sandbox.network.inode).await;
+                let is_peer_serving = self.node.handover.is_peer_serving(self.sandbox.network.inode).await;
                 // A pod that was never captured loses nothing without this supervisor.
-                self.is_handed_over =
-                    !self.directory.is_marked_captured() || peer.is_some_and(|peer| peer.is_serving);
+                self.is_handed_over = !self.directory.is_marked_captured() || is_peer_serving;
             }
             let is_serving = !has_left && !self.is_handed_over;
             let result = if is_serving { self.serve(&pod).await } else { self.drain(has_left).await };
@@ -287,8 +286,7 @@ impl Enrolment {
     async fn reconcile_workload_api(&mut self, pod: &EnrolledPod, settings: &WorkerSettings) -> Result<()> {
         let ready = newest_ready(&mut self.workers);
         let Some(worker) = ready else { return Ok(()) };
-        let peer = self.node.handover.ask_peers(self.sandbox.network.inode);
-        let is_peer_serving = async { peer.await.is_some_and(|peer| peer.is_serving) };
+        let is_peer_serving = self.node.handover.is_peer_serving(self.sandbox.network.inode);
         worker.workload_api.reconcile(&pod.uid, &settings.workload_api_volume, is_peer_serving).await
     }
 
@@ -356,8 +354,7 @@ impl Enrolment {
             return Ok(());
         };
         // Two supervisors must not undo each other's writes.
-        if self.node.handover.ask_peers(self.sandbox.network.inode).await.is_some_and(|peer| peer.is_serving)
-        {
+        if self.node.handover.is_peer_serving(self.sandbox.network.inode).await {
             self.generation = None;
             return Ok(());
         }

@@ -81,6 +81,11 @@ impl Handover {
         channel.send(&reply.encode_to_vec(), &listeners).await
     }
 
+    /// Whether another supervisor serves the pod of a network namespace.
+    pub(crate) async fn is_peer_serving(&self, inode: u64) -> bool {
+        self.ask_peers(inode).await.is_some_and(|peer| peer.is_serving)
+    }
+
     /// What another supervisor has in a network namespace. One that serves the pod is preferred.
     pub(crate) async fn ask_peers(&self, inode: u64) -> Option<SharedListeners> {
         let sockets = std::fs::read_dir(self.socket.parent()?).ok()?.flatten().map(|entry| entry.path());
