@@ -1,5 +1,11 @@
 //! Divides traffic between clusters by a TrafficPolicy's priorities, weights and spill-over.
 
+mod expected;
+mod groups;
+
+pub use expected::{ObservedUpstream, expected_shares};
+pub use groups::{FailoverOrder, MIN_POD_HEALTH, Upstream, UpstreamGroups, base_priority, milli_weight};
+
 use crate::policy::{LOCAL_CLUSTER, TrafficPolicySpec};
 
 /// The place of an endpoint, from the caller's point of view.

@@ -22,6 +22,7 @@ use sealane_core::model::service::{
 use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::net::sni::{self, ServerName, SniTarget};
 use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTerminationCounts};
+use sealane_route::priority::{base_priority, milli_weight};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -30,13 +31,6 @@ pub(super) struct ChoiceSpec {
     pub(super) share: u32,
     pub(super) address: Result<GatewayAddress, UndialableReason>,
     pub(super) identities: BTreeSet<SpiffeId>,
-}
-
-/// A gateway candidate's weight for a port, in units of 1/[`MILLI_WEIGHT`] endpoint.
-pub(super) fn milli_weight(candidate: &Candidate, port: &Port) -> u32 {
-    let CandidateRoute::Gateway { weights, milli_weights, .. } = &candidate.path else { return 0 };
-    let whole = || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI_WEIGHT));
-    milli_weights.get(&port.name).copied().unwrap_or_else(whole)
 }
 
 impl SnapshotBuilder {
@@ -92,13 +86,8 @@ impl SnapshotBuilder {
         item: &OutboundItem,
         choices: &[Arc<UpstreamChoice>],
     ) -> Option<Box<ClusterGroups>> {
-        let policy = item.routing.as_ref()?.table.policy.as_ref().filter(|p| p.spec.orders_clusters())?;
-        let regions = item.import.candidates.iter().filter_map(|candidate| {
-            let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) =
-                &candidate.path;
-            Some((candidate.cluster.as_str(), locality.region.as_ref()?.as_str()))
-        });
-        Some(Box::new(ClusterGroups::new(policy, choices, self.cluster.as_ref(), &regions.collect())))
+        let policy = item.routing.as_ref()?.table.policy.as_ref()?;
+        ClusterGroups::new(policy, choices, self.cluster.as_ref(), &item.import.candidates).map(Box::new)
     }
 
     /// For each endpoint that has its own gateway port for this service port, returns the upstreams that lead only to that
@@ -191,8 +180,7 @@ impl SnapshotBuilder {
 
     /// The failover priority of a candidate, from its tier, its zone and whether it is draining.
     pub(super) fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
-        let priority = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
-        if candidate.draining { priority.of_draining() } else { priority }
+        base_priority(candidate, traffic, self.is_same_zone(&candidate.path))
     }
 
     /// Adds the upstream choices of a candidate for a port: none, one, or one for each gateway that terminates TLS for the

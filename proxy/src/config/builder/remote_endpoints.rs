@@ -2,7 +2,7 @@
 //!
 //! Invariant: a gateway's list selects among the identities that the view allows for the port, and never adds one.
 
-use super::outbound::{ChoiceSpec, milli_weight};
+use super::outbound::ChoiceSpec;
 use super::{DirtySet, SnapshotBuilder};
 use crate::config::items::OutboundItem;
 use crate::config::remote_endpoints::{DiscoveryResult, EndpointList, RemoteEndpoint};
@@ -13,6 +13,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::Port;
 use sealane_core::name::EndpointId;
 use sealane_core::view::{Candidate, CandidateRoute};
+use sealane_route::priority::milli_weight;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -2,15 +2,14 @@
 //!
 //! A pod has one route through each gateway. Until a gateway has listed its endpoints, each of its slots counts as a pod.
 
-use super::cluster_groups::ZERO_WEIGHT_RANK;
 use super::{ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute};
 use crate::balance::{EjectionState, EndpointHealth};
 use crate::session::request_endpoint::RequestEndpoint;
 use rand::Rng;
 use sealane_balance::hash::stable_hash;
 use sealane_balance::{Attempt, Balancer, PickRequest, PodSpec, PortHealth};
-use sealane_core::model::service::FailoverPriority;
 use sealane_core::net::sni::EndpointSlot;
+use sealane_route::priority::FailoverOrder;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -107,8 +106,8 @@ impl RequestBalancer {
                     | (choice.priority as u64) << 1
                     | u64::from(same[0].listing_gateway.is_some()),
                 weight: same.iter().map(weight).sum(),
-                is_last_resort: choice.priority >= FailoverPriority::Draining
-                    || choice.rank == ZERO_WEIGHT_RANK,
+                is_last_resort: FailoverOrder { rank: choice.rank, priority: choice.priority }
+                    .is_last_resort(),
             });
             routes.push(start..start + same.len());
             start += same.len();
