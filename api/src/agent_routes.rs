@@ -2,7 +2,11 @@
 //!
 //! Unknown fields are ignored, so a later version may add optional ones.
 
-use crate::routes::{ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, SharesChange};
+use crate::access::{AccessQuery, AccessReport};
+use crate::config_objects::ReportedFinding;
+use crate::routes::{
+    ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares, SharesChange,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,6 +27,33 @@ pub enum RouteQuery {
         service: String,
         /// The request.
         request: ExplainedRequest,
+        /// What the cluster's proxies have ejected.
+        #[serde(default)]
+        ejections: Vec<EjectedEndpoints>,
+    },
+    /// Where does the traffic for this import go?
+    Shares {
+        /// The called service, as `NAMESPACE/NAME`.
+        service: String,
+        /// What the cluster's proxies have ejected.
+        ejections: Vec<EjectedEndpoints>,
+    },
+    /// What do the cluster's AccessPolicies do to these callers?
+    Access {
+        /// The services and their callers.
+        queries: Vec<AccessQuery>,
+        /// AccessPolicies that are added to the cluster, as Kubernetes objects.
+        assumed: Vec<serde_json::Value>,
+    },
+    /// How would these outages change the traffic of the imports that have routes or a TrafficPolicy?
+    Outage {
+        /// One entry for each affected cluster.
+        outages: Vec<AssumedOutage>,
+    },
+    /// Which pods are behind these endpoints of the cluster?
+    PodNames {
+        /// Endpoint ids, IP addresses, or IP addresses with a port.
+        endpoints: Vec<String>,
     },
     /// How would these objects change the traffic?
     Simulate {
@@ -41,6 +72,19 @@ pub enum RouteAnswer {
     Rollout(ReplicaRollout),
     /// The verdict of each rule.
     Explain(MatchedRoutes),
+    /// The present traffic.
+    Shares {
+        /// The shares.
+        shares: ServiceShares,
+        /// The findings about the import's routes and policy.
+        findings: Vec<ReportedFinding>,
+    },
+    /// The verdicts.
+    Access(AccessReport),
+    /// Every import that has routes or a TrafficPolicy.
+    Outage(Vec<ImportOutage>),
+    /// The pod of each endpoint that has one.
+    PodNames(BTreeMap<String, String>),
     /// The simulated traffic.
     Simulate(Simulation),
 }
@@ -162,4 +206,56 @@ pub struct Simulation {
     pub warnings: Vec<String>,
     /// The exports whose objects would change.
     pub sent: Vec<SentObjects>,
+    /// The findings that the objects would cause.
+    #[serde(default)]
+    pub findings: Vec<ReportedFinding>,
+}
+
+/// What callers have ejected of one service in one cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EjectedEndpoints {
+    /// The service, as `NAMESPACE/NAME`.
+    pub service: String,
+    /// The called cluster.
+    pub cluster: String,
+    /// The number of ejected pods.
+    pub pods: u32,
+    /// Whether the cluster is ejected as a whole.
+    pub is_whole_cluster: bool,
+}
+
+/// What one cluster is assumed to lose.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct AssumedOutage {
+    /// The cluster.
+    pub cluster: String,
+    /// Whether it is down.
+    pub is_down: bool,
+    /// Whether it has no ready gateway left.
+    pub without_gateways: bool,
+    /// The services that it no longer exports.
+    pub not_exported: Vec<String>,
+    /// For each service, how many more endpoints are not ready.
+    pub not_ready: BTreeMap<String, u32>,
+}
+
+impl AssumedOutage {
+    /// Whether the cluster's export of a service would be gone.
+    #[must_use]
+    pub fn removes(&self, service: &str) -> bool {
+        self.is_down || self.not_exported.iter().any(|name| name == service)
+    }
+}
+
+/// How outages would change one cluster's traffic for one import.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ImportOutage {
+    /// The service, as `NAMESPACE/NAME`.
+    pub service: String,
+    /// The clusters that get traffic now.
+    pub before: Vec<String>,
+    /// The clusters that would get traffic.
+    pub after: Vec<String>,
+    /// The ports whose shares would change.
+    pub changes: Vec<SharesChange>,
 }

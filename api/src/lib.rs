@@ -2,6 +2,7 @@
 //!
 //! Times are RFC 3339 in UTC; ages and durations are in milliseconds; a revision is `GENERATION.INDEX`.
 
+pub mod access;
 pub mod agent_routes;
 pub mod ask;
 pub mod config_objects;
@@ -646,7 +647,7 @@ pub enum CandidatePath {
 }
 
 /// The response of `GET /api/v1/explain/{namespace}/{name}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     /// How up to date this response is.
     #[serde(flatten)]
@@ -701,14 +702,25 @@ pub struct Explanation {
     /// The calling cluster's ForeignService of this name with its ForeignMesh, and the exports that admit foreign callers.
     #[serde(default)]
     pub foreign: Vec<ForeignObject>,
+    /// Where the calling cluster's sidecars send the traffic, with the routes and policies that decide it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routing: Option<routes::ServiceShares>,
+    /// Why `routing` is missing, if the calling cluster's agent could not be asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routing_error: Option<String>,
+    /// What the calling cluster's proxies have ejected of the service and its backends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ejections: Vec<requests::EjectionRow>,
 }
 
 impl Explanation {
     /// Whether clients can still reach some pod of the service that none of the known failure causes (`causes`) affects.
     #[must_use]
     pub fn has_unaffected_endpoint(&self) -> bool {
+        let reachable =
+            self.decisions.iter().filter(|it| it.outcome != DecisionOutcome::Rejected && !it.unreached);
         let used =
-            || self.decisions.iter().filter(|it| it.outcome != DecisionOutcome::Rejected && !it.unreached);
+            || reachable.clone().filter(|it| it.usage.is_none_or(|usage| usage == EndpointUsage::Used));
         let pods = |cluster: &str| {
             used().filter(|it| it.cluster == cluster && it.kind == SubjectKind::Endpoint).count()
         };
@@ -776,6 +788,45 @@ pub struct Decision {
     pub reason: String,
     /// The load-balancing candidate that results from this routing decision, if the endpoint or gateway was chosen.
     pub candidate: Option<Candidate>,
+    /// The endpoint's pod, as `NAMESPACE/NAME`, if its cluster's agent names one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
+    /// Whether sidecars send traffic to it now. Absent if they cannot reach it, or their agent could not be asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<EndpointUsage>,
+}
+
+impl Decision {
+    /// The pod, or else the address.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.pod.as_ref().unwrap_or(&self.address)
+    }
+
+    /// Whether it gets traffic, in a word or two. `available` means that its share is not known.
+    #[must_use]
+    pub fn usage_label(&self) -> &'static str {
+        match self.usage {
+            _ if self.unreached => "unreachable",
+            _ if self.outcome == DecisionOutcome::Rejected => "not used",
+            Some(EndpointUsage::Used) => "used",
+            Some(EndpointUsage::Standby) => "standby",
+            Some(EndpointUsage::Ejected) => "ejected",
+            None => "available",
+        }
+    }
+}
+
+/// Whether an endpoint or a gateway in the importer's view gets traffic now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EndpointUsage {
+    /// It gets a share.
+    Used,
+    /// It gets nothing, because of a route or its priority.
+    Standby,
+    /// Callers have ejected it, and send it only probes.
+    Ejected,
 }
 
 /// Whether a decision is about an endpoint or a gateway.

@@ -35,6 +35,9 @@ pub struct Cause {
     /// The service that has the problem, if a route sends the requests to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<String>,
+    /// The service that has the problem, if the called service fails because it depends on that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dependency: Option<String>,
 }
 
 impl Cause {
@@ -47,6 +50,9 @@ impl Cause {
     /// A phrase for what this cause does to calls to the exporting cluster, such as "fail".
     #[must_use]
     pub fn effect(&self) -> String {
+        if let Some(dependency) = &self.dependency {
+            return format!("fail because of {dependency}");
+        }
         match &self.backend {
             Some(backend) => format!("fail if a route sends them to {backend}"),
             None if self.can_misroute() => "fail, or reach the wrong pod".to_owned(),

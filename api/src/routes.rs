@@ -125,13 +125,16 @@ pub struct ExplainedRequest {
     #[serde(default)]
     #[schema(value_type = Vec<Vec<String>>)]
     pub headers: Vec<(String, String)>,
-    /// The Service port. By default, every port that has routes.
+    /// The Service port. By default, every TCP port.
     pub port: Option<u16>,
     /// The caller's namespace, for consumer routes.
     pub caller_namespace: Option<String>,
     /// Whether the caller calls its cluster's own Service instead of the ServiceImport.
     #[serde(default)]
     pub local: bool,
+    /// The caller whose access is checked: `NAMESPACE/SERVICEACCOUNT` or a SPIFFE ID. By default, the callers of the last minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller: Option<String>,
 }
 
 /// The response of `POST /api/v1/explain/{namespace}/{name}`.
@@ -145,6 +148,12 @@ pub struct RequestExplanation {
     /// What the cluster's agent reports.
     #[serde(flatten)]
     pub routes: MatchedRoutes,
+    /// The verdicts of the AccessPolicies in the clusters that get the request, denials first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub access: Vec<crate::access::AccessCheck>,
+    /// What the calling cluster's proxies have ejected of the request's backends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ejections: Vec<crate::requests::EjectionRow>,
 }
 
 /// How the routes of one Service or import treat a request.
@@ -154,10 +163,16 @@ pub struct MatchedRoutes {
     pub parent: String,
     /// The TrafficPolicy in force.
     pub policy: Option<String>,
-    /// The objects that other clusters sent, and whether they apply.
+    /// The objects that other clusters sent, injected faults, rate limits, and what could not be checked.
     pub notes: Vec<String>,
     /// The ports that have routes.
     pub ports: Vec<MatchedPort>,
+    /// The ports without routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unrouted_ports: Vec<MatchedPort>,
+    /// The namespaces whose callers have routes of their own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub consumer_namespaces: Vec<String>,
 }
 
 /// How the routes of one port treat a request.
@@ -185,7 +200,7 @@ pub struct RuleVerdict {
 }
 
 /// A backend's share of a rule's traffic.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 pub struct BackendShare {
     /// The backend.
     pub backend: String,
@@ -193,6 +208,48 @@ pub struct BackendShare {
     pub percent: f64,
     /// How that share divides between clusters. Empty if the backend has no ready endpoint.
     pub clusters: Vec<ClusterShare>,
+    /// The TrafficPolicy that divides the share between clusters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
+    /// What happens to the share if the proxy does not forward it, such as `is redirected`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response: Option<String>,
+    /// The service that gets the share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<BackendTarget>,
+}
+
+impl BackendShare {
+    /// The clusters that get traffic.
+    pub fn used_clusters(&self) -> impl Iterator<Item = &str> {
+        self.clusters.iter().filter(|share| share.percent > 0.0).map(|share| share.cluster.as_str())
+    }
+
+    /// Where the share goes, such as `north 25%, west 75%`.
+    #[must_use]
+    pub fn destinations(&self) -> String {
+        let clusters: Vec<String> =
+            self.clusters.iter().map(|share| format!("{} {}%", share.cluster, share.percent)).collect();
+        match &self.response {
+            Some(response) => response.clone(),
+            None if clusters.is_empty() => "no ready endpoint".to_owned(),
+            None => clusters.join(", "),
+        }
+    }
+}
+
+/// The service and the port that a backend names.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct BackendTarget {
+    /// The service, as `NAMESPACE/NAME`.
+    pub service: String,
+    /// The Service port; `null` means every port.
+    pub port: Option<u16>,
+    /// Whether it is a Service of the caller's cluster, and not an import.
+    pub local: bool,
+    /// The path with which an explained request arrives, if the route rewrites it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 /// A cluster's share of a rule's traffic.
@@ -209,8 +266,53 @@ pub struct ClusterShare {
 pub struct RuleShares {
     /// The route and the rule; `null` for a port without routes.
     pub rule: Option<String>,
+    /// The requests that the rule matches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub matches: Option<String>,
     /// The backends.
     pub backends: Vec<BackendShare>,
+}
+
+/// Whether the same rules give the same backends and clusters the same shares.
+#[must_use]
+pub fn have_same_shares(one: &[RuleShares], other: &[RuleShares]) -> bool {
+    let shares = |rule: &RuleShares| {
+        let backends =
+            rule.backends.iter().map(|share| (share.backend.clone(), share.percent, share.destinations()));
+        (rule.rule.clone(), backends.collect::<Vec<_>>())
+    };
+    one.iter().map(shares).eq(other.iter().map(shares))
+}
+
+/// Where one cluster's sidecars send the traffic for an import.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ServiceShares {
+    /// The routes that get traffic, such as `HTTPRoute shop/cart`.
+    pub routes: Vec<String>,
+    /// The TrafficPolicy in force.
+    pub policy: Option<String>,
+    /// Where the objects come from, what is wrong with them, and what the shares leave out.
+    pub notes: Vec<String>,
+    /// The TCP ports.
+    pub ports: Vec<PortShares>,
+}
+
+impl ServiceShares {
+    /// The backends of all ports and rules.
+    pub fn backends(&self) -> impl Iterator<Item = &BackendShare> {
+        self.ports.iter().flat_map(|port| &port.rules).flat_map(|rule| &rule.backends)
+    }
+}
+
+/// The shares of one port.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PortShares {
+    /// The Service port.
+    pub port: u16,
+    /// The callers' namespace, for consumer routes.
+    pub caller_namespace: Option<String>,
+    /// The rules that can get traffic.
+    pub rules: Vec<RuleShares>,
 }
 
 /// How simulated routes and policies would change the traffic of one cluster's callers to one port.

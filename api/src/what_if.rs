@@ -16,12 +16,15 @@ pub struct WhatIf {
     /// The number of imports that were not simulated because of the limit on imports per request. Imports of services with
     /// the most remaining exporters are skipped first.
     pub left_out: u32,
-    /// How the simulated routes and TrafficPolicies would change the shares of backends and clusters.
+    /// How the simulated routes, TrafficPolicies and outages would change the shares of backends and clusters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shares: Vec<crate::routes::SharesChange>,
     /// Invalid routes, backends without ready endpoints, and moves of the right to send routes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// What the simulated AccessPolicies would do to the present callers of the pods that they change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub access: Vec<crate::access::AccessCheck>,
 }
 
 /// How the simulated changes would reroute one cluster's callers of a service.
@@ -59,7 +62,7 @@ pub struct SupposedCluster {
     pub endpoints_not_ready: BTreeMap<String, Vec<String>>,
     /// The services that are assumed to be no longer exported.
     pub not_exported: Vec<String>,
-    /// Services, ServiceExports, routes and TrafficPolicies to add or replace, as Kubernetes objects.
+    /// Services, ServiceExports, routes, TrafficPolicies and AccessPolicies to add or replace, as Kubernetes objects.
     #[schema(value_type = Vec<Object>)]
     pub objects: Vec<serde_json::Value>,
 }

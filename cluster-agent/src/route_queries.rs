@@ -3,7 +3,11 @@
 //! Invariant: a query changes nothing, and reads the same tables that the proxies get.
 
 mod absence;
+mod access;
+mod error;
 mod explain;
+mod outage;
+mod pod_names;
 mod rollout;
 mod shares;
 mod simulate;
@@ -68,15 +72,33 @@ impl RouteQuerySources {
                 }
                 RouteAnswer::Rollout(rollout)
             }
-            RouteQuery::Explain { service, request } => {
-                let model = TrafficModel { cluster, config, index: &index(), tables };
+            RouteQuery::Explain { service, request, ejections } => {
+                let index = index();
+                let model =
+                    TrafficModel { ejections: &ejections, ..TrafficModel::new(cluster, config, &index) };
                 RouteAnswer::Explain(explain::explain(model, &service, request)?)
+            }
+            RouteQuery::Shares { service, ejections } => explain::shares(
+                TrafficModel { ejections: &ejections, ..TrafficModel::new(cluster, config, &index()) },
+                &service,
+            )?,
+            RouteQuery::Access { queries, assumed } => {
+                let (index, on_kubernetes) = (index(), matches!(self.source, ObjectSource::ApiServer(_)));
+                let model = TrafficModel::new(cluster, config, &index);
+                RouteAnswer::Access(access::check(model, on_kubernetes, &queries, assumed)?)
+            }
+            RouteQuery::Outage { outages } => {
+                RouteAnswer::Outage(outage::simulate(TrafficModel::new(cluster, config, &index()), &outages)?)
+            }
+            RouteQuery::PodNames { endpoints } => {
+                RouteAnswer::PodNames(pod_names::pod_names(&config.catalog, &index(), &endpoints))
             }
             RouteQuery::Simulate { objects, received } => {
                 // Parse before taking the index's lock, because regular expressions compile slowly.
                 let objects =
                     objects.iter().map(|document| parse(document, config)).collect::<Result<_, _>>()?;
-                let model = TrafficModel { cluster, config, index: &index(), tables };
+                let index = index();
+                let model = TrafficModel::new(cluster, config, &index);
                 RouteAnswer::Simulate(simulate::simulate(model, objects, received)?)
             }
         };

@@ -8,6 +8,7 @@
 mod ask;
 mod auth;
 mod backup;
+mod callers;
 mod cluster;
 mod etag;
 mod events;
@@ -18,6 +19,7 @@ mod history;
 mod introspection;
 mod openapi;
 mod pagination;
+mod pod_names;
 pub(crate) mod problems;
 mod requests;
 mod rollout;

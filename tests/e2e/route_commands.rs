@@ -24,7 +24,7 @@ fn pipeline_previews_applies_awaits_and_explains_a_canary() {
         west.export("shop", "cart-v2")?;
         let what_if = format!("what-if -f {} --cluster west", draft(lab, &canary(90, 10))?);
         let shares = [
-            "calls from east to ServiceImport shop/cart, port 80",
+            "traffic from east to ServiceImport shop/cart, port 80",
             "before no route ServiceImport shop/cart:80 100% west 100%",
             "after HTTPRoute shop/canary rules[1] Service shop/cart:80 in west 90% west 90%",
             "warning: in east: Service shop/cart-v2:80 in west has no ready endpoint, but would get 10%",
@@ -136,7 +136,14 @@ async fn check_second_exporter(
 
     let diversion = canary(1, 0).replace("name: canary", "name: diversion").replace("cart-v2", "cart");
     let what_if = format!("what-if -f {} --cluster east", draft(lab, &diversion)?);
-    expect(lab, federation, &what_if, 0, &["would not travel, and would show Conflicted: west has"]).await?;
+    expect(
+        lab,
+        federation,
+        &what_if,
+        0,
+        &["would not apply federation-wide, and would show Conflicted: west has"],
+    )
+    .await?;
     east.apply("diversion", &diversion)?;
     expect(lab, federation, "wait httproute/shop/diversion", 4, &["east rejected - Conflicted: Only west"])
         .await?;

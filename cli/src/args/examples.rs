@@ -46,6 +46,7 @@ pub(super) const EXPLAIN: &str = "\
 Examples:
   sealane explain shop/cart --from east
   sealane explain shop/cart --from east --path /checkout            which rule takes this request
+  sealane explain shop/cart --from east -X POST --caller shop/web   may this caller send it
   sealane explain shop/cart --from east -X POST --path /items -H x-canary:true";
 
 /// The examples of `sealane history`.

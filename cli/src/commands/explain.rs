@@ -1,4 +1,4 @@
-//! `sealane explain`: shows every endpoint and gateway of a service, and why it was chosen or not. Also shows each exporting
+//! `sealane explain`: shows the shares of a service's traffic, and why each pod and gateway is used or not. Also shows each exporting
 //! cluster's liveness evidence, and the callers that its policies deny.
 
 mod request;
@@ -7,9 +7,9 @@ pub use request::RequestArgs;
 
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
-use sealane_api::{CallSide, Cause, Decision, DecisionOutcome, Explanation, SeenFailure};
+use sealane_api::{CallSide, Cause, Decision, Explanation, SeenFailure, SubjectKind};
 use sealane_client::exit::CommandFailure;
-use sealane_client::output::{self, OutputFormat, ago, or_dash};
+use sealane_client::output::{self, OutputFormat, ago};
 use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
 use std::time::Duration;
@@ -36,14 +36,18 @@ pub async fn run(
 }
 
 fn text(e: &Explanation) -> String {
-    let mut text = title(e);
+    [title(e), verdict(e), shares(e), endpoints(e), reports(e)].concat()
+}
+
+fn verdict(e: &Explanation) -> String {
+    let mut text = String::new();
     if let Some(reason) = &e.not_imported {
         text.push_str(&format!("not imported: {reason}\n"));
     }
     match e.ready {
         Some(true) if e.causes.is_empty() => text.push_str("ready: clients can connect\n"),
-        Some(true) if e.has_unaffected_endpoint() => text.push_str("ready, but some calls may fail\n"),
-        Some(true) => text.push_str("ready, but calls fail\n"),
+        Some(true) if e.has_unaffected_endpoint() => text.push_str("ready, but some traffic may fail\n"),
+        Some(true) => text.push_str("ready, but traffic fails\n"),
         Some(false) => text.push_str("not ready: clients cannot connect\n"),
         None => {}
     }
@@ -53,7 +57,17 @@ fn text(e: &Explanation) -> String {
     for line in e.causes.iter().flat_map(cause) {
         text.push_str(&format!("  {line}\n"));
     }
+    text
+}
+
+fn shares(e: &Explanation) -> String {
+    let mut text = String::new();
+    let is_steered = e
+        .routing
+        .as_ref()
+        .is_some_and(|it| !it.routes.is_empty() || it.backends().any(|backend| backend.policy.is_some()));
     match (&e.traffic, e.ready) {
+        _ if is_steered || e.traffic.is_none() && e.routing.is_some() => {}
         (_, Some(_)) if e.headless => {
             text.push_str("headless: its DNS name resolves to all ready endpoints\n")
         }
@@ -61,6 +75,25 @@ fn text(e: &Explanation) -> String {
         _ if e.exports.is_empty() && !e.foreign.is_empty() => {}
         (traffic, _) => text.push_str(&traffic_policy_line(traffic.as_deref(), &e.from)),
     }
+    text.extend(e.routing_error.iter().map(|why| format!("warning: {}\n", one_line(why.clone()))));
+    text.extend(e.routing.iter().map(super::shares::service_text));
+    text.extend(e.ejections.iter().map(|ejection| format!("  {}\n", super::shares::ejection_line(ejection))));
+    text
+}
+
+fn endpoints(e: &Explanation) -> String {
+    if e.decisions.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nendpoints\n{}\n",
+        output::table(["state", "cluster", "endpoint", "why"], e.decisions.iter().map(row))
+    )
+}
+
+/// The exporters, and what agents and proxies report about the service.
+fn reports(e: &Explanation) -> String {
+    let mut text = String::new();
     if !e.exports.is_empty() {
         text.push_str("\nexporters, oldest first\n");
     }
@@ -74,7 +107,7 @@ fn text(e: &Explanation) -> String {
         for witness in &export.witnesses {
             let since = witness.since.as_ref().map(|s| format!(" since {s}")).unwrap_or_default();
             text.push_str(&format!(
-                "    witness {} reports {}{since}\n",
+                "    the health check of {} reports {}{since}\n",
                 witness.cluster,
                 super::enum_label(&witness.says)
             ));
@@ -99,19 +132,11 @@ fn text(e: &Explanation) -> String {
         text.push_str(&format!("\nforeign meshes\n{}\n", super::mesh::table(&e.foreign)));
     }
     if !e.failures.is_empty() {
-        text.push_str("\nrecent call failures reported by proxies\n");
+        text.push_str("\nrecent failures reported by proxies\n");
     }
     for seen in &e.failures {
         text.push_str(&failure(seen));
     }
-    if e.decisions.is_empty() {
-        return text;
-    }
-    text.push_str("\ncandidates (+ used, ~ reached through a used gateway, ! unreachable for all clients, - not used)\n");
-    text.push_str(&output::table(
-        ["", "cluster", "what", "address", "tier", "why"],
-        e.decisions.iter().map(row),
-    ));
     text
 }
 
@@ -143,7 +168,7 @@ fn title(e: &Explanation) -> String {
 pub(super) fn cause(cause: &Cause) -> [String; 2] {
     let Cause { cluster, code, message, next_step, .. } = cause;
     [
-        format!("calls to {cluster} {}: {message}", cause.effect()),
+        format!("requests to {cluster} {}: {message}", cause.effect()),
         format!("next step: {next_step} (more: `sealane problem {code}`)"),
     ]
     .map(one_line)
@@ -176,21 +201,12 @@ fn traffic_policy_line(traffic: Option<&str>, from: &str) -> String {
     format!("callers: they try {tried}, {chosen}\n")
 }
 
-fn row(d: &Decision) -> [String; 6] {
-    let mark = match d.outcome {
-        _ if d.unreached => "!",
-        DecisionOutcome::Chosen => "+",
-        DecisionOutcome::BehindGateway => "~",
-        DecisionOutcome::Rejected => "-",
+fn row(decision: &Decision) -> [String; 4] {
+    let name = match decision.kind {
+        SubjectKind::Endpoint => decision.name().to_owned(),
+        SubjectKind::Gateway => format!("gateway {}", decision.address),
     };
-    [
-        mark.to_owned(),
-        d.cluster.clone(),
-        d.endpoint.clone().unwrap_or_else(|| super::enum_label(&d.kind)),
-        d.address.clone(),
-        or_dash(d.candidate.as_ref().map(|c| super::enum_label(&c.tier))),
-        d.reason.clone(),
-    ]
+    [decision.usage_label().to_owned(), decision.cluster.clone(), name, decision.reason.clone()]
 }
 
 #[cfg(test)]
@@ -237,8 +253,8 @@ mod tests {
         });
         let entry = text(&serde_json::from_value(explained).unwrap());
         let expected = [
-            "ready, but calls fail",
-            "  calls to west fail: why",
+            "ready, but traffic fails",
+            "  requests to west fail: why",
             "  next step: do it (more: `sealane problem a-code`)",
         ];
         assert_eq!(entry.lines().skip(1).take(3).collect::<Vec<_>>(), expected);
@@ -258,12 +274,12 @@ mod tests {
             });
             text(&serde_json::from_value(explained).unwrap()).lines().nth(1).unwrap().to_owned()
         };
-        assert_eq!(entry("north", "chosen", false), "ready, but some calls may fail");
+        assert_eq!(entry("north", "chosen", false), "ready, but some traffic may fail");
         let alone = [
             entry("west", "chosen", false),
             entry("north", "rejected", false),
             entry("north", "chosen", true),
         ];
-        assert_eq!(alone, ["ready, but calls fail"; 3]);
+        assert_eq!(alone, ["ready, but traffic fails"; 3]);
     }
 }

@@ -23,8 +23,8 @@ pub struct WhatIfArgs {
     /// Assume that this cluster is down. For several clusters, separate them by commas or repeat the option.
     #[arg(long, value_name = "CLUSTER", value_delimiter = ',')]
     pub cluster_down: Vec<ClusterName>,
-    /// A YAML or JSON file with the assumed changes, or with Services, ServiceExports, routes and TrafficPolicies; `-` reads
-    /// standard input.
+    /// A YAML or JSON file with the assumed changes, or with Services, ServiceExports, routes, TrafficPolicies and
+    /// AccessPolicies; `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// The cluster that is assumed to have the objects of the file.
@@ -87,7 +87,7 @@ pub(super) fn read(path: &Path) -> Result<Bytes> {
 
 fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
-        true if !answer.shares.is_empty() => String::new(),
+        true if !answer.shares.is_empty() || !answer.access.is_empty() => String::new(),
         true if !answer.warnings.is_empty() => "no share changes".to_owned(),
         true => "nothing changes: all callers keep their current routes".to_owned(),
         false => output::table(
@@ -105,7 +105,14 @@ fn text(answer: &WhatIf) -> String {
     let warnings: Vec<String> =
         answer.warnings.iter().map(|text| one_line(format!("warning: {text}"))).collect();
     let parts = [text].into_iter().chain(answer.shares.iter().map(super::shares::change_text));
-    parts.chain([warnings.join("\n")]).filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
+    let access = (!answer.access.is_empty())
+        .then(|| format!("with these AccessPolicies\n{}", super::shares::access_table(&answer.access)));
+    parts
+        .chain(access)
+        .chain([warnings.join("\n")])
+        .filter(|part| !part.is_empty())
+        .collect::<Vec<_>>()
+        .join("\n\n")
 }
 
 fn row(moved: &CallersMoved) -> [String; 4] {
@@ -149,6 +156,7 @@ mod tests {
             left_out: 0,
             shares: Vec::new(),
             warnings: Vec::new(),
+            access: Vec::new(),
         };
         let table = "SERVICE    CALLERS IN  CURRENT TARGET  NEW TARGET\n\
                      shop/cart  east        west            no endpoints\n\

@@ -33,6 +33,7 @@ mod reverse_index;
 mod route;
 mod routing_objects;
 pub mod service;
+mod serving;
 mod topology_hints;
 mod worker_faults;
 
@@ -65,6 +66,7 @@ pub(crate) use route::is_object_name;
 pub use route::{GrantKey, IndexedRoute, ReferenceGrant, StoredStatus};
 pub use sealane_route::access::PortSet;
 pub use service::ServiceInfo;
+pub use serving::ServingEndpoint;
 pub(crate) use topology_hints::HintScope;
 pub use topology_hints::TopologyHints;
 pub use worker_faults::WorkerFault;

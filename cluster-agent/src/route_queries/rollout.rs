@@ -11,7 +11,8 @@ use sealane_api::agent_routes::{
     ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout, RoutingDocument,
 };
 use sealane_api::routes::{LaggingProxies, RolloutState};
-use sealane_core::name::PodKey;
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::name::{ClusterName, PodKey};
 use sealane_core::time::Revision;
 use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
 use sealane_route::compile::{ParentStatus, RouteCondition};
@@ -125,6 +126,7 @@ fn check_object(
     });
     let wanted =
         current.own.as_ref().and(document.spec.as_ref()).map(|_| parse(document, config)).transpose()?;
+    let findings = config.routes.findings(&key);
     let own = current.own.as_ref().map(|object| {
         let imports = object.parents.iter().map(|parent| &parent.target).filter(|parent| {
             object.is_federated()
@@ -135,14 +137,14 @@ fn check_object(
             generation: object.meta.generation,
             digest: sha256(object.spec.as_bytes()),
             has_content: wanted.is_none_or(|wanted| has_same_content(object, &wanted)),
-            obstacle: obstacle(object, &current.statuses),
+            obstacle: obstacle(object, &current.statuses).or_else(|| shadowed(&findings, None)),
             travels_with: imports.map(|parent| parent.service.to_string()).collect(),
         }
     });
     Ok(ObjectRollout {
         own,
         absence: None,
-        received: current.received.iter().map(received).collect(),
+        received: current.received.iter().map(|status| received(status, &findings)).collect(),
         lagging,
     })
 }
@@ -175,7 +177,14 @@ pub(super) fn obstacle(object: &RoutingObject, statuses: &[ParentStatus]) -> Opt
     problems.map(of).min_by_key(|obstacle| std::cmp::Reverse(obstacle.state))
 }
 
-fn received(status: &ReceivedStatus) -> ReceivedObject {
+/// The obstacle of a route that other routes leave no request. `owner` is the cluster that sent it.
+fn shadowed(findings: &[ConfigFinding], owner: Option<&ClusterName>) -> Option<Obstacle> {
+    let finding =
+        findings.iter().find(|found| found.kind == FindingKind::Shadowed && found.owner.as_ref() == owner)?;
+    Some(Obstacle { state: RolloutState::Rejected, reason: finding.to_string() })
+}
+
+fn received(status: &ReceivedStatus, findings: &[ConfigFinding]) -> ReceivedObject {
     let is_choice = matches!(status.effect, ReceivedEffect::Refused | ReceivedEffect::Replaced);
     let state = if is_choice { RolloutState::Overridden } else { RolloutState::Pending };
     ReceivedObject {
@@ -183,7 +192,9 @@ fn received(status: &ReceivedStatus) -> ReceivedObject {
         digest: sha256(status.spec.as_bytes()),
         obstacle: why_not_applied(status)
             .or_else(|| why_unresolved(status))
-            .map(|reason| Obstacle { state, reason }),
+            .map(|reason| Obstacle { state, reason })
+            // The sender may already have removed the other route. Its own verdict ends the wait.
+            .or_else(|| Some(Obstacle { state, ..shadowed(findings, Some(&status.sender))? })),
     }
 }
 

@@ -1,18 +1,21 @@
-//! Computes each backend's and each cluster's share of a rule's traffic, from the ready endpoints.
-//!
-//! It does not model what differs between callers: their zone, and the endpoints that they have ejected.
+//! Computes each backend's and each cluster's share of a rule's traffic. `sealane_route::priority` decides, as in the proxies.
 
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::{OutboundService, SharedProxyConfig};
 use sealane_agent_model::routing::RouteTables;
-use sealane_api::routes::{BackendShare, ClusterShare};
-use sealane_core::model::service::{FailoverPriority, Port, Protocol};
-use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::view::{CandidateRoute, MILLI_WEIGHT};
+use sealane_api::agent_routes::{AssumedOutage, EjectedEndpoints};
+use sealane_api::routes::{BackendShare, BackendTarget, ClusterShare, RuleShares};
+use sealane_core::compute::reachability::{ImportDataplane, ReachContext, access};
+use sealane_core::model::service::{Port, Protocol};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT};
+use sealane_route::filter::Filters;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{Target, TargetKind};
-use sealane_route::priority::{ClusterGroup, EndpointPlace, GroupHealth};
-use sealane_route::table::{ActivePolicy, Backend, Rule};
+use sealane_route::priority::{
+    ObservedUpstream, Upstream, UpstreamGroups, base_priority, expected_shares, milli_weight,
+};
+use sealane_route::table::{Backend, Rule};
 use std::collections::BTreeMap;
 
 /// One cluster's routes and endpoints.
@@ -23,14 +26,10 @@ pub(super) struct TrafficModel<'a> {
     pub(super) index: &'a ClusterIndex,
     /// The real tables, or simulated ones.
     pub(super) tables: &'a RouteTables,
-}
-
-/// The ready endpoints of one cluster.
-#[derive(Debug, Clone, Copy)]
-struct ReadyEndpoints<'a> {
-    place: EndpointPlace<'a>,
-    priority: FailoverPriority,
-    count: f64,
+    /// What the proxies of all of the agent's replicas have ejected.
+    pub(super) ejections: &'a [EjectedEndpoints],
+    /// The simulated outages.
+    pub(super) outages: &'a [AssumedOutage],
 }
 
 pub(super) fn rule_name(kind: ObjectKind, rule: &Rule<Backend>) -> String {
@@ -38,23 +37,31 @@ pub(super) fn rule_name(kind: ObjectKind, rule: &Rule<Backend>) -> String {
     format!("{} {} rules[{}]{name}", kind.as_str(), rule.route, rule.index)
 }
 
+/// Rounds to a tenth of a percent, but never down to 0.
 fn percent(fraction: f64) -> f64 {
-    (fraction * 1000.0).round() / 10.0
+    if fraction > 0.0 { (fraction * 1000.0).round().max(1.0) / 10.0 } else { 0.0 }
 }
 
-fn share(backend: String, fraction: f64, clusters: Vec<(&str, f64)>) -> BackendShare {
-    let cluster = |(name, part): (&str, f64)| ClusterShare {
-        cluster: name.to_owned(),
-        percent: percent(part * fraction),
-    };
-    BackendShare {
-        backend,
-        percent: percent(fraction),
-        clusters: clusters.into_iter().map(cluster).collect(),
-    }
+/// What the proxy answers itself because of these filters.
+fn own_response(filters: &Filters<Backend>) -> Option<String> {
+    let failure = filters.error.as_ref().map(|error| format!("fails: {error}"));
+    failure.or_else(|| filters.redirect.as_ref().map(|_| "is redirected".to_owned()))
+}
+
+fn unsent(backend: String, fraction: f64, response: String) -> BackendShare {
+    BackendShare { backend, percent: percent(fraction), response: Some(response), ..BackendShare::default() }
 }
 
 impl<'a> TrafficModel<'a> {
+    /// The present state, without ejections.
+    pub(super) fn new(
+        cluster: &'a ClusterName,
+        config: &'a SharedProxyConfig,
+        index: &'a ClusterIndex,
+    ) -> Self {
+        TrafficModel { cluster, config, index, tables: &config.routes, ejections: &[], outages: &[] }
+    }
+
     /// The TCP ports of a Service or an import; `None` if it does not exist.
     pub(super) fn ports(self, parent: &Target) -> Option<impl Iterator<Item = &'a Port> + use<'a>> {
         let ports = match parent.kind {
@@ -64,125 +71,161 @@ impl<'a> TrafficModel<'a> {
         Some(ports.iter().filter(|port| port.protocol == Protocol::Tcp))
     }
 
+    /// The shares of every rule that can get traffic on a port.
+    pub(super) fn of_port(self, parent: &Target, caller: Option<&Namespace>, port: u16) -> Vec<RuleShares> {
+        let Some(routes) =
+            self.tables.routing_for(parent, caller).and_then(|routing| routing.ports.get(&port))
+        else {
+            return vec![RuleShares {
+                rule: None,
+                matches: None,
+                backends: vec![self.of_parent(parent, port)],
+            }];
+        };
+        let shares = |rule| RuleShares {
+            rule: Some(rule_name(routes.kind, rule)),
+            matches: None,
+            backends: self.of_rule(rule),
+        };
+        routes.rules.iter().map(shares).collect()
+    }
+
+    /// One share for each of the rule's backends, or a single one if the rule itself answers.
     pub(super) fn of_rule(self, rule: &Rule<Backend>) -> Vec<BackendShare> {
+        let no_weight =
+            || rule.pick_backend(0).is_none().then(|| "fails: no backend has a weight".to_owned());
+        if let Some(response) = own_response(&rule.filters).or_else(no_weight) {
+            return vec![unsent("none".to_owned(), 1.0, response)];
+        }
         let total: f64 = rule.backends.iter().map(|backend| f64::from(backend.weight)).sum();
         let shares = rule.backends.iter().map(|weighted| {
-            let clusters = match &weighted.backend {
-                Backend::Import { service, port, cluster } => {
-                    self.of_import(service, *port, cluster.as_ref())
+            let (backend, fraction) = (weighted.backend.to_string(), f64::from(weighted.weight) / total);
+            match (&weighted.backend, own_response(&weighted.filters)) {
+                (_, Some(response)) => unsent(backend, fraction, response),
+                (Backend::Invalid(_), _) => unsent(backend, fraction, "fails".to_owned()),
+                (Backend::Import { service, port, cluster }, _) => {
+                    BackendShare { backend, ..self.of_import(service, *port, cluster.as_ref(), fraction) }
                 }
-                Backend::Local { service, .. } => self.of_service(service),
-                Backend::Invalid(_) => Vec::new(),
-            };
-            share(weighted.backend.to_string(), f64::from(weighted.weight) / total.max(1.0), clusters)
+                (Backend::Local { service, address }, _) => {
+                    BackendShare { backend, ..self.of_service(service, address.port(), fraction) }
+                }
+            }
         });
         shares.collect()
     }
 
     /// The share of a port without routes.
     pub(super) fn of_parent(self, parent: &Target, port: u16) -> BackendShare {
-        let clusters = match parent.kind {
-            TargetKind::Import => self.of_import(&parent.service, port, None),
-            TargetKind::Service => self.of_service(&parent.service),
+        let share = match parent.kind {
+            TargetKind::Import => self.of_import(&parent.service, port, None, 1.0),
+            TargetKind::Service => self.of_service(&parent.service, port, 1.0),
         };
-        share(format!("{parent}:{port}"), 1.0, clusters)
+        BackendShare { backend: format!("{parent}:{port}"), ..share }
     }
 
-    fn of_service(self, service: &ServiceKey) -> Vec<(&'a str, f64)> {
-        let is_ready =
-            self.index.slices_of(service).any(|(_, slice)| slice.endpoints.iter().any(|e| e.ready));
-        is_ready.then(|| (self.cluster.as_str(), 1.0)).into_iter().collect()
+    fn of_service(self, service: &ServiceKey, port: u16, fraction: f64) -> BackendShare {
+        let name = service.to_string();
+        let lost =
+            self.outage(self.cluster).and_then(|outage| outage.not_ready.get(&name)).copied().unwrap_or(0);
+        let is_serving = self.index.serving_endpoints(service, port).len() > lost as usize;
+        let own = ClusterShare { cluster: self.cluster.to_string(), percent: percent(fraction) };
+        BackendShare {
+            percent: percent(fraction),
+            clusters: Vec::from_iter(is_serving.then_some(own)),
+            target: Some(BackendTarget { service: name, port: Some(port), local: true, path: None }),
+            ..BackendShare::default()
+        }
     }
 
-    fn of_import(self, service: &ServiceKey, port: u16, only: Option<&ClusterName>) -> Vec<(&'a str, f64)> {
+    /// A backend that names one cluster (`only`) is not subject to the import's TrafficPolicy.
+    fn of_import(
+        self,
+        service: &ServiceKey,
+        port: u16,
+        only: Option<&ClusterName>,
+        fraction: f64,
+    ) -> BackendShare {
+        let target =
+            Some(BackendTarget { service: service.to_string(), port: Some(port), local: false, path: None });
+        let empty = BackendShare { percent: percent(fraction), target, ..BackendShare::default() };
         let parent = Target { kind: TargetKind::Import, service: service.clone() };
         let port = self.ports(&parent).and_then(|mut ports| ports.find(|other| other.port == port));
-        let Some((outbound, port)) = self.config.outbound.get(service).zip(port) else { return Vec::new() };
-        let mut ready = self.ready_endpoints(outbound, port);
-        ready.retain(|endpoints| only.is_none_or(|only| only.as_str() == endpoints.place.cluster));
+        let Some((outbound, port)) = self.config.outbound.get(service).zip(port) else { return empty };
+        let mut observed = self.upstreams(outbound, port);
+        observed.retain(|one| only.is_none_or(|only| only == one.upstream.cluster));
         let policy = self.tables.routing_for(&parent, None).and_then(|routing| routing.policy.as_ref());
-        match policy.filter(|policy| only.is_none() && policy.spec.orders_clusters()) {
-            Some(policy) => by_policy(policy, self.cluster.as_str(), &ready),
-            None => by_failover_priority(&ready),
-        }
-    }
-
-    fn ready_endpoints(self, outbound: &'a OutboundService, port: &Port) -> Vec<ReadyEndpoints<'a>> {
-        let mut clusters: BTreeMap<&ClusterName, ReadyEndpoints<'a>> = BTreeMap::new();
-        for candidate in &outbound.import.candidates {
-            let (locality, count) = match &candidate.path {
-                CandidateRoute::Direct { locality, ports, .. } => {
-                    (locality, ports.get(&port.name).map(|_| 1.0))
-                }
-                CandidateRoute::Gateway { locality, weights, milli_weights, .. } => {
-                    let exact = milli_weights
-                        .get(&port.name)
-                        .map(|milli| f64::from(*milli) / f64::from(MILLI_WEIGHT));
-                    (locality, exact.or(weights.get(&port.name).map(|weight| f64::from(*weight))))
-                }
-            };
-            let priority = outbound.traffic.priority(candidate.tier, true);
-            let Some(count) = count.filter(|_| !candidate.draining && priority < FailoverPriority::Draining)
-            else {
-                continue;
-            };
-            let (cluster, region) =
-                (&candidate.cluster, locality.region.as_ref().map(|region| region.as_str()));
-            let place =
-                EndpointPlace { cluster: cluster.as_str(), region, is_local: cluster == self.cluster };
-            clusters.entry(cluster).or_insert(ReadyEndpoints { place, priority, count: 0.0 }).count += count;
-        }
-        clusters.into_values().collect()
-    }
-}
-
-/// Divides by the number of endpoints within the best priority.
-fn by_failover_priority<'a>(ready: &[ReadyEndpoints<'a>]) -> Vec<(&'a str, f64)> {
-    let best = ready.iter().map(|endpoints| endpoints.priority).min();
-    let used = || ready.iter().filter(|endpoints| Some(endpoints.priority) == best);
-    let total: f64 = used().map(|endpoints| endpoints.count).sum();
-    used().map(|endpoints| (endpoints.place.cluster, endpoints.count / total)).collect()
-}
-
-/// Divides between the policy's groups, and within a group by the number of endpoints.
-fn by_policy<'a>(policy: &ActivePolicy, own: &str, ready: &[ReadyEndpoints<'a>]) -> Vec<(&'a str, f64)> {
-    let mut groups: BTreeMap<ClusterGroup, GroupHealth> = BTreeMap::new();
-    for endpoints in ready {
-        let health = groups.entry(policy.spec.group_of(endpoints.place)).or_default();
-        (health.healthy, health.total) = (health.healthy + endpoints.count, health.total + endpoints.count);
-    }
-    for (cluster, count) in &policy.unready {
-        let region = ready.iter().find(|e| e.place.cluster == cluster).and_then(|e| e.place.region);
-        let place = EndpointPlace { cluster, region, is_local: cluster == own };
-        groups.entry(policy.spec.group_of(place)).or_default().total += f64::from(*count);
-    }
-    let groups: Vec<_> = groups.into_iter().collect();
-    let shares = policy.spec.shares(&groups);
-    let part = |endpoints: &ReadyEndpoints<'a>| {
-        let at = groups.iter().position(|(group, _)| *group == policy.spec.group_of(endpoints.place))?;
-        (shares[at] > 0.0)
-            .then(|| (endpoints.place.cluster, shares[at] * endpoints.count / groups[at].1.healthy))
-    };
-    ready.iter().filter_map(part).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn shares_follow_the_failover_priority_or_the_policy() {
-        let ready = [("east", 1.0), ("north", 1.0), ("west", 3.0)].map(|(cluster, count)| {
-            let is_local = cluster == "east";
-            let priority = if is_local { FailoverPriority::First } else { FailoverPriority::Next };
-            ReadyEndpoints { place: EndpointPlace { cluster, region: None, is_local }, priority, count }
+        let upstreams = observed.iter().map(|one| one.upstream);
+        let groups = policy.filter(|_| only.is_none()).and_then(|policy| {
+            UpstreamGroups::new(policy, Some(self.cluster), &outbound.import.candidates, upstreams)
         });
-        assert_eq!(by_failover_priority(&ready), [("east", 1.0)]);
-        assert_eq!(by_failover_priority(&ready[1..]), [("north", 0.25), ("west", 0.75)]);
-        let spec = serde_json::from_value(json!({"spillBelowHealthyPercent": 50})).unwrap();
-        let unready = [("east".to_owned(), 3)].into();
-        let policy = ActivePolicy { name: String::new(), spec, http_ports: Vec::new(), unready };
-        assert_eq!(by_policy(&policy, "east", &ready), [("east", 0.5), ("north", 0.125), ("west", 0.375)]);
+        let fails_over = policy.and_then(|policy| policy.spec.failover_on_errors).unwrap_or(true);
+        let mut clusters = BTreeMap::<&ClusterName, f64>::new();
+        for (one, share) in observed.iter().zip(expected_shares(&observed, groups.as_ref(), fails_over)) {
+            *clusters.entry(one.upstream.cluster).or_default() += share;
+        }
+        let used = clusters.into_iter().filter(|(_, share)| *share > 0.0);
+        BackendShare {
+            clusters: used
+                .map(|(name, share)| ClusterShare {
+                    cluster: name.to_string(),
+                    percent: percent(share * fraction),
+                })
+                .collect(),
+            policy: groups.and(policy).map(|policy| policy.name.clone()),
+            ..empty
+        }
+    }
+
+    fn outage(self, cluster: &ClusterName) -> Option<&'a AssumedOutage> {
+        self.outages.iter().find(|outage| outage.cluster == cluster.as_str())
+    }
+
+    /// The candidates of a port, for a caller that has all of them in its zone.
+    ///
+    /// The pods behind a gateway are not known here, so a cluster's ejected and lost endpoints spread evenly over its candidates.
+    fn upstreams(self, outbound: &'a OutboundService, port: &Port) -> Vec<ObservedUpstream<'a>> {
+        let (import, service) = (&outbound.import, outbound.import.service.to_string());
+        let keeps_gateways =
+            |cluster: &ClusterName| self.outage(cluster).is_none_or(|outage| !outage.without_gateways);
+        let context = ReachContext::of(import, ImportDataplane::Sidecars, |cluster| {
+            self.config.has_gateways(cluster) && keeps_gateways(cluster)
+        });
+        let count = |candidate: &Candidate| match &candidate.path {
+            _ if self.outage(&candidate.cluster).is_some_and(|outage| outage.removes(&service)) => 0.0,
+            CandidateRoute::Direct { ports, .. } => f64::from(ports.contains_key(&port.name)),
+            CandidateRoute::Gateway { .. } if !keeps_gateways(&candidate.cluster) => 0.0,
+            CandidateRoute::Gateway { .. } => {
+                f64::from(milli_weight(candidate, port)) / f64::from(MILLI_WEIGHT)
+            }
+        };
+        let mut ready = BTreeMap::<&ClusterName, f64>::new();
+        for candidate in import.candidates.iter().filter(|candidate| !candidate.draining) {
+            *ready.entry(&candidate.cluster).or_default() += count(candidate);
+        }
+        let ejections: Vec<_> = self.ejections.iter().filter(|ejected| ejected.service == service).collect();
+        let observed = import.candidates.iter().map(|candidate| {
+            let cluster = &candidate.cluster;
+            let part = |pods: u32| {
+                (f64::from(pods) / ready.get(cluster).map_or(1.0, |all| all.round().max(1.0))).min(1.0)
+            };
+            let lost = self
+                .outage(cluster)
+                .and_then(|outage| outage.not_ready.get(&service))
+                .map_or(0.0, |pods| part(*pods));
+            let ejected = ejections.iter().find(|ejected| ejected.cluster == cluster.as_str());
+            let priority = base_priority(candidate, outbound.traffic, true);
+            ObservedUpstream {
+                upstream: Upstream {
+                    cluster,
+                    tier: candidate.tier,
+                    priority,
+                    endpoints: count(candidate) * (1.0 - lost),
+                },
+                is_dialable: access(import, candidate, &context).with_sidecar.is_ok(),
+                ejected: ejected.map_or(0.0, |ejected| part(ejected.pods)),
+                is_cluster_ejected: ejected.is_some_and(|ejected| ejected.is_whole_cluster),
+            }
+        });
+        observed.filter(|one| one.upstream.endpoints > 0.0).collect()
     }
 }

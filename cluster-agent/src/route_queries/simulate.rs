@@ -1,11 +1,12 @@
 //! Compiles assumed routes and policies on a copy of the tables, and compares the shares with the present ones.
 
 use super::rollout::obstacle;
-use super::shares::{TrafficModel, rule_name};
+use super::shares::TrafficModel;
 use super::{why_not_applied, why_unresolved};
 use sealane_agent_model::routing::RouteTables;
 use sealane_api::agent_routes::{SentObject, SentObjects, Simulation};
-use sealane_api::routes::{RuleShares, SharesChange};
+use sealane_api::routes::{SharesChange, have_same_shares};
+use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::model::routing::{FederatedObject, FederatedRouting};
 use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::time::Millis;
@@ -50,6 +51,13 @@ pub(super) fn simulate(
     let after = TrafficModel { tables: &tables, ..before };
     for callers in &callers {
         compare(before, after, callers, &mut simulation);
+    }
+    for parent in callers.iter().map(|(parent, _)| parent).collect::<BTreeSet<_>>() {
+        let is_assumed = |finding: &ConfigFinding| keys.iter().any(|key| key.to_string() == finding.object);
+        let present = before.tables.findings_for(parent);
+        let caused =
+            tables.findings_for(parent).iter().filter(|found| is_assumed(found) || !present.contains(found));
+        simulation.findings.extend(caused.map(Into::into));
     }
     simulation.warnings.sort();
     simulation.warnings.dedup();
@@ -99,22 +107,25 @@ fn compare(
             .push(format!("{parent}: failoverOnErrors would become {new_failover}; shares do not show that"));
     }
     for port in before.ports(parent).into_iter().flatten().map(|port| port.port) {
-        let [old, new] = [before, after].map(|model| rules(model, callers, port));
-        let empty =
-            new.iter().flat_map(|rule| &rule.backends).filter(|b| b.percent > 0.0 && b.clusters.is_empty());
+        let [old, new] = [before, after].map(|model| model.of_port(parent, namespace.as_ref(), port));
+        let empty = new
+            .iter()
+            .flat_map(|rule| &rule.backends)
+            .filter(|b| b.percent > 0.0 && b.response.is_none() && b.clusters.is_empty());
         simulation.warnings.extend(empty.map(|share| {
             format!(
-                "{} has no ready endpoint, but would get {}% of a rule's calls",
+                "{} has no ready endpoint, but would get {}% of a rule's traffic",
                 share.backend, share.percent
             )
         }));
         let [old_routes, new_routes] = routing.map(|routing| routing?.ports.get(&port));
-        if old == new && old_routes != new_routes {
+        let is_same = have_same_shares(&old, &new);
+        if is_same && old_routes != new_routes {
             simulation.warnings.push(format!(
                 "{parent} port {port}: the matches, filters, timeouts or retries would change; no rule's shares would"
             ));
         }
-        if old != new {
+        if !is_same {
             simulation.changes.push(SharesChange {
                 cluster: before.cluster.to_string(),
                 caller_namespace: namespace.as_ref().map(ToString::to_string),
@@ -125,16 +136,6 @@ fn compare(
             });
         }
     }
-}
-
-fn rules(model: TrafficModel<'_>, (parent, namespace): &Callers, port: u16) -> Vec<RuleShares> {
-    let routing = model.tables.routing_for(parent, namespace.as_ref());
-    let Some(routes) = routing.and_then(|routing| routing.ports.get(&port)) else {
-        return vec![RuleShares { rule: None, backends: vec![model.of_parent(parent, port)] }];
-    };
-    let shares =
-        |rule| RuleShares { rule: Some(rule_name(routes.kind, rule)), backends: model.of_rule(rule) };
-    routes.rules.iter().map(shares).collect()
 }
 
 /// The exports of this cluster whose objects would change.

@@ -114,7 +114,7 @@ fn is_for_another_controller(document: &RoutingDocument) -> bool {
 fn travelling_services(answers: &BTreeMap<ClusterId, ReplicaAnswers>) -> BTreeSet<ServiceKey> {
     let objects = answers.values().flatten().flatten().flat_map(|answer| match answer {
         RouteAnswer::Rollout(replica) => replica.objects.as_slice(),
-        RouteAnswer::Explain(_) | RouteAnswer::Simulate(_) => &[],
+        _ => &[],
     });
     let services = objects.flat_map(|object| &object.own).flat_map(|own| &own.travels_with);
     services.filter_map(|service| ServiceKey::parse(service).ok()).collect()

@@ -7,12 +7,14 @@ use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::http::StatusCode;
 use sealane_api::ErrorCode;
-use sealane_api::agent_routes::{RouteQuery, RoutingDocument};
+use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument};
+use sealane_api::config_objects::ReportedFinding;
 use sealane_core::compute::compute_item;
 use sealane_core::identity::ClusterId;
-use sealane_core::name::{Namespace, ServiceKey};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::state::{Cluster, State};
 use sealane_core::view::{ViewItem, ViewKey};
+use sealane_diagnostics::problem::confirm_finding;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::SCOPE_ANNOTATION;
 use serde::de::DeserializeOwned;
@@ -69,7 +71,8 @@ pub(super) fn importers<'a>(state: &'a State, service: &ServiceKey, exporter: Cl
 pub(super) fn limited(query: RouteQuery) -> Result<Arc<RouteQuery>, ApiErrorResponse> {
     let count = match &query {
         RouteQuery::Rollout { objects, .. } | RouteQuery::Simulate { objects, .. } => objects.len(),
-        RouteQuery::Explain { .. } => 0,
+        RouteQuery::Access { assumed, .. } => assumed.len(),
+        _ => 0,
     };
     if count > MAX_DOCUMENTS || serde_json::to_vec(&query).map_or(true, |bytes| bytes.len() > MAX_QUERY_BYTES)
     {
@@ -89,4 +92,73 @@ pub(super) async fn ask_agents(
     let answers = serving.summaries.ask_routes(queries).await;
     answers
         .map_err(|busy| ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, busy.to_string()))
+}
+
+/// Why there is no answer from a cluster's agent.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum AgentError {
+    #[error("the server has too many open queries to agents: try again")]
+    Busy,
+    /// The agent is not connected, is silent, or refused with this text.
+    #[error("{0}")]
+    Unanswered(String),
+    #[error("its agent sent a response to another query")]
+    OtherQuery,
+    #[error("it has left the federation")]
+    NoCluster,
+}
+
+impl AgentError {
+    /// The response of a request that cannot do without the answer.
+    pub(super) fn response(&self, cluster: &ClusterName) -> ApiErrorResponse {
+        match self {
+            AgentError::Busy => {
+                ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, self.to_string())
+            }
+            _ => ApiErrorResponse::not_found(format!("cluster {cluster}: {self}")),
+        }
+    }
+}
+
+/// The answer of one of an agent's replicas.
+pub(super) type AgentAnswer = Result<RouteAnswer, AgentError>;
+
+/// Like [`ask_agents`], for queries that every replica answers alike.
+pub(super) async fn ask_each(
+    serving: &ServerContext,
+    queries: Vec<(ClusterName, RouteQuery)>,
+) -> BTreeMap<ClusterName, AgentAnswer> {
+    let (state, mut names, mut asked) = (serving.state(), Vec::new(), Vec::new());
+    for (name, query) in queries {
+        let id = state.cluster_named(&name).map(|cluster| cluster.id);
+        asked.extend(id.map(|id| (id, Arc::new(query))));
+        names.push((name, id));
+    }
+    let mut answers =
+        if asked.is_empty() { Ok(BTreeMap::new()) } else { serving.summaries.ask_routes(asked).await };
+    let mut answer = |id: Option<ClusterId>| {
+        let answers = answers.as_mut().map_err(|_| AgentError::Busy)?;
+        let replicas = id.and_then(|id| answers.remove(&id)).ok_or(AgentError::NoCluster)?;
+        replicas.map_err(AgentError::Unanswered)?.pop().ok_or(AgentError::OtherQuery)
+    };
+    names.into_iter().map(|(name, id)| (name, answer(id))).collect()
+}
+
+pub(super) async fn ask_one(
+    serving: &ServerContext,
+    cluster: &ClusterName,
+    query: RouteQuery,
+) -> AgentAnswer {
+    ask_each(serving, vec![(cluster.clone(), query)])
+        .await
+        .remove(cluster)
+        .unwrap_or(Err(AgentError::NoCluster))
+}
+
+/// The sentences of an agent's findings, without those that the federation's state refutes.
+pub(super) fn confirmed(state: &State, findings: &[ReportedFinding]) -> Vec<String> {
+    findings
+        .iter()
+        .filter_map(|finding| Some(confirm_finding(state, finding.parse()?)?.to_string()))
+        .collect()
 }

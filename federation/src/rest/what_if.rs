@@ -1,6 +1,8 @@
 //! `/what-if`: simulates which callers would move or lose a service under given assumptions. It changes nothing.
 
+mod access;
 mod objects;
+mod outages;
 mod parse;
 mod route_shares;
 
@@ -15,6 +17,7 @@ use axum::http::Uri;
 use objects::WhatIfObjects;
 use sealane_api as api;
 use sealane_api::CallersMoved;
+use sealane_api::agent_routes::AssumedOutage;
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
 use sealane_core::text::encoding::decode_strict;
@@ -64,7 +67,7 @@ pub(super) async fn down(
 /// Simulates the assumptions in the body, given as YAML or JSON.
 #[utoipa::path(post, path = "/api/v1/what-if", params(ClusterDownQuery, ObjectClusterQuery, super::openapi::ConsistentParam),
     request_body(content = api::Supposition, content_type = "application/yaml",
-                 description = "The assumptions, or Services, ServiceExports, routes and TrafficPolicies of the cluster that the parameter names"),
+                 description = "The assumptions, or Services, ServiceExports, routes, TrafficPolicies and AccessPolicies of the cluster that the parameter names"),
     responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn suppose(
@@ -82,7 +85,7 @@ pub(super) async fn suppose(
     request.down.extend(parse_down_clusters(&query)?);
     if request.is_empty() {
         return Err(ApiErrorResponse::invalid(
-            "nothing to simulate: the body names no cluster, Service, ServiceExport, route or TrafficPolicy",
+            "nothing to simulate: the body names no cluster, Service, ServiceExport, route, TrafficPolicy or AccessPolicy",
         ));
     }
     run_what_if(ReadContext::begin(&serving, &uri).await?, request).await
@@ -102,7 +105,7 @@ impl WhatIfRequest {
     }
 
     /// Applies the what-if assumptions to a simulated state, and compares the result with the real state.
-    fn compare(&self, state: &State) -> Result<WhatIfDiff, ApiErrorResponse> {
+    fn compare(&self, state: &State) -> Result<(WhatIfDiff, Vec<AssumedOutage>), ApiErrorResponse> {
         let mut what_if = WhatIfState::new(state);
         for (cluster, fact) in &self.facts {
             what_if.assume(cluster, fact).map_err(to_api_error)?;
@@ -113,7 +116,7 @@ impl WhatIfRequest {
             }
         }
         what_if.take_down(&self.down).map_err(to_api_error)?;
-        Ok(compare(state, &what_if, MAX_COMPARED_IMPORTS))
+        Ok((compare(state, &what_if, MAX_COMPARED_IMPORTS), outages::assumed(self, state, what_if.state())))
     }
 }
 
@@ -152,19 +155,42 @@ async fn run_what_if(
             "routes and TrafficPolicies can be simulated for one cluster at a time",
         ));
     }
-    let has_outage = !request.down.is_empty() || !request.facts.is_empty();
-    let (difference, freshness) = reading.compute(move |reading| request.compare(&reading.state)).await?;
-    let WhatIfDiff { shifts, skipped, owner_changes } = difference?;
-    let changes = shifts.iter().map(to_api_shift).collect();
-    let (mut shares, mut warnings) =
-        (Vec::new(), Vec::from_iter(owner_changes.iter().map(route_shares::owner_warning)));
-    if let Some((cluster, objects)) = routes.pop() {
-        let simulated = route_shares::simulate(&serving, &state, &cluster, objects).await?;
-        shares = simulated.changes;
-        warnings.extend(simulated.warnings);
-        warnings.extend(has_outage.then(|| "the shares ignore the assumed outages".to_owned()));
+    let mut policies = BTreeMap::new();
+    for (cluster, objects) in
+        request.objects.iter().filter(|(_, objects)| !objects.access_policies.is_empty())
+    {
+        super::cluster::find_cluster(&reading, cluster.as_str())?;
+        policies.insert(cluster.clone(), objects.access_policies.clone());
     }
-    Ok(ApiJson(api::WhatIf { changes, left_out: count(skipped), freshness, shares, warnings }))
+    let redefined = request.objects.values().flat_map(WhatIfObjects::redefined).collect();
+    let (difference, freshness) = reading.compute(move |reading| request.compare(&reading.state)).await?;
+    let (WhatIfDiff { shifts, skipped, owner_changes }, outages) = difference?;
+    let mut warnings = Vec::from_iter(owner_changes.iter().map(route_shares::owner_warning));
+    if !outages.is_empty() && !routes.is_empty() {
+        warnings.push("the assumed routes and the assumed outages were simulated separately".to_owned());
+    }
+    let routes = async {
+        match routes.pop() {
+            Some((cluster, objects)) => route_shares::simulate(&serving, &state, &cluster, objects).await,
+            None => Ok(route_shares::SimulatedShares::default()),
+        }
+    };
+    let (routes, access, outages) = tokio::join!(
+        routes,
+        access::simulate(&serving, &state, policies),
+        outages::simulate(&serving, &state, outages)
+    );
+    let (routes, access) = (routes?, access?);
+    let mut result = api::WhatIf {
+        freshness,
+        changes: shifts.iter().map(to_api_shift).collect(),
+        left_out: count(skipped),
+        shares: routes.changes,
+        warnings: [warnings, routes.warnings, access.notes].concat(),
+        access: access.checks,
+    };
+    outages.apply(&mut result, &redefined);
+    Ok(ApiJson(result))
 }
 
 fn to_api_shift(shift: &TrafficShift) -> CallersMoved {

@@ -116,7 +116,7 @@ async fn single_parts(world: &mut FailureFixture) -> Result<()> {
     }
     let explained = world.federation.sealane(&["explain", "shop/alone", "--from", "east"]).await?;
     ensure!(
-        explained.contains("ready, but calls fail") && explained.contains("sidecar-unreachable"),
+        explained.contains("ready, but traffic fails") && explained.contains("sidecar-unreachable"),
         "{explained}"
     );
     std::fs::remove_file(&world.full)?;

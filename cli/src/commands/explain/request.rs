@@ -1,6 +1,6 @@
-//! `sealane explain` for one request: the rule that takes it, and why the others do not.
+//! `sealane explain` for one request: the rule that takes it, why the others do not, and whether the called pods allow it.
 
-use crate::commands::shares::share_rows;
+use crate::commands::shares::{access_table, ejection_line, share_rows};
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
 use sealane_api::routes::{ExplainedRequest, RequestExplanation, RuleVerdict};
@@ -9,9 +9,9 @@ use sealane_client::rest::StatusClient;
 use sealane_core::name::Namespace;
 use sealane_core::text::one_line;
 
-/// The options that describe a request. With any of them, `explain` shows the routes instead of the endpoints.
+/// The options that describe a request. With any of them, `explain` follows that request instead of listing the endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
-#[command(next_help_heading = "Match a request against the routes")]
+#[command(next_help_heading = "Match a request against the routes and AccessPolicies")]
 pub struct RequestArgs {
     /// The request's method [default: GET].
     #[arg(short = 'X', long, value_name = "METHOD")]
@@ -22,9 +22,13 @@ pub struct RequestArgs {
     /// A header of the request, as `NAME: VALUE`. Repeat the option for several.
     #[arg(short = 'H', long, value_name = "HEADER", value_parser = parse_header)]
     header: Vec<(String, String)>,
-    /// The Service port [default: every port that has routes].
+    /// The Service port [default: every TCP port].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// The caller whose access is checked, as NAMESPACE/SERVICEACCOUNT or as a SPIFFE ID [default: the callers of the last
+    /// minute].
+    #[arg(long, value_name = "CALLER", conflicts_with = "caller_namespace")]
+    caller: Option<String>,
     /// The caller's namespace, which may have consumer routes.
     #[arg(long, value_name = "NAMESPACE")]
     caller_namespace: Option<Namespace>,
@@ -52,26 +56,33 @@ pub(super) async fn run(
         port: args.port,
         caller_namespace: args.caller_namespace.as_ref().map(ToString::to_string),
         local: args.local,
+        caller: args.caller.clone(),
     };
     let answer = client.explain_request(&query.service.to_string(), query.from.as_str(), &request).await?;
     output::print(format, &answer, |answer| text(&request, answer))
 }
 
 fn text(request: &ExplainedRequest, answer: &RequestExplanation) -> String {
-    let RequestExplanation { from, routes, .. } = answer;
+    let RequestExplanation { from, routes, access, ejections, .. } = answer;
     let mut lines = vec![format!("{} {} from {from} to {}", request.method, request.path, routes.parent)];
     lines.extend(routes.notes.iter().cloned());
     lines.extend(routes.policy.iter().map(|policy| format!("TrafficPolicy {policy} applies")));
-    if routes.ports.is_empty() {
-        lines.push("no route applies, so the request goes to the service's own endpoints".to_owned());
+    lines.extend(ejections.iter().map(ejection_line));
+    if routes.ports.is_empty() && routes.unrouted_ports.is_empty() {
+        lines.push("no route applies".to_owned());
     }
     let mut text = lines.into_iter().map(one_line).collect::<Vec<_>>().join("\n");
     let row = |verdict: &RuleVerdict| {
         [if verdict.selected { "+" } else { "-" }.to_owned(), verdict.rule.clone(), verdict.reason.clone()]
     };
-    for port in &routes.ports {
-        let rules = output::table(["", "rule", "why"], port.rules.iter().map(row));
-        text += &format!("\n\nport {}: {}\n{rules}", port.port, one_line(port.outcome.clone()));
+    if !access.is_empty() {
+        text += &format!("\n\n{}", access_table(access));
+    }
+    for port in routes.ports.iter().chain(&routes.unrouted_ports) {
+        text += &format!("\n\nport {}: {}", port.port, one_line(port.outcome.clone()));
+        if !port.rules.is_empty() {
+            text += &format!("\n{}", output::table(["", "rule", "why"], port.rules.iter().map(row)));
+        }
         if !port.backends.is_empty() {
             text += &format!(
                 "\n\n{}",

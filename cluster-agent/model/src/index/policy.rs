@@ -226,6 +226,20 @@ impl ClusterIndex {
         winner.map(|(key, _, mtls)| (key, mtls))
     }
 
+    /// An index that has only this one's policies, and the `assumed` ones. [`Self::access_to`] then simulates them.
+    #[must_use]
+    pub fn only_policies_with(&self, assumed: Vec<(PolicyKey, IndexedPolicy)>) -> ClusterIndex {
+        let mut index = ClusterIndex {
+            system: self.system.clone(),
+            policies: self.policies.clone(),
+            ..ClusterIndex::default()
+        };
+        for (key, policy) in assumed {
+            index.put_policy(key, policy);
+        }
+        index
+    }
+
     pub(super) fn put_policy(&mut self, key: PolicyKey, mut policy: IndexedPolicy) -> AffectedKeys {
         let previous = self.authorizer_policies.get(&key).or_else(|| self.policies.get(&key));
         // The mistake may be what removed the deny.

@@ -73,7 +73,7 @@ fn is_down(config: &ProxyConfigInputs<'_>, import: &Arc<Import>, cluster: &Clust
 }
 
 /// A valid export of this cluster.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExportFacts {
     /// This cluster.
     pub(super) cluster: ClusterName,

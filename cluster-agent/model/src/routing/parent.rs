@@ -113,6 +113,10 @@ impl ParentRoutes {
     pub(super) fn table_for(&self, caller: Option<&Namespace>) -> Option<&Arc<Table>> {
         caller.and_then(|namespace| self.consumers.get(namespace)).or(self.producer.as_ref())
     }
+
+    pub(super) fn consumer_namespaces(&self) -> impl Iterator<Item = &Namespace> {
+        self.consumers.keys()
+    }
 }
 
 struct ParentCompiler<'a> {

@@ -9,9 +9,21 @@ use crate::shared_map;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_proto::agent::v1 as wire;
-use sealane_route::object::TargetKind;
+use sealane_route::object::{Target, TargetKind};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+
+impl SharedProxyConfig {
+    /// The rate limit that this cluster's proxies enforce on requests for a port of a Service or of its export.
+    #[must_use]
+    pub fn rate_limit_of(&self, index: &ClusterIndex, called: &Target, port: u16) -> Option<wire::RateLimit> {
+        if called.kind == TargetKind::Service {
+            return self.routes.rate_limit(&called.service, port, called.kind);
+        }
+        let port = self.inbound.get(&called.service)?.ports.iter().find(|other| other.port == port)?;
+        export_rate_limit(&self.routes, index, &ProxyConfigRole::Sidecar(None), &called.service, port)
+    }
+}
 
 /// The rate limit that a proxy enforces on an exported port. An export without its own gets that of the first Service
 /// that leads to the same pods and ports. A proxy has one limit for the port, so that Service must have all of them.

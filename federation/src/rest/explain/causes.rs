@@ -23,13 +23,51 @@ pub(super) struct ImportEvidence<'a> {
 }
 
 impl ImportEvidence<'_> {
-    /// The problem as a cause, once for each exporter at which it fails the importer's calls.
+    /// The problem as a cause, once for each exporter at which it fails the importer's traffic.
     pub(super) fn causes(&self, problem: &Problem) -> Vec<Cause> {
+        let causes = self.exporter_causes(problem);
+        if causes.is_empty() { Vec::from_iter(self.request_cause(problem)) } else { causes }
+    }
+
+    /// A problem that concerns the service, if the importer's requests fail or are refused. An error further down the chain counts
+    /// without any request, because it is the same for every caller.
+    fn request_cause(&self, problem: &Problem) -> Option<Cause> {
+        let is_error = problem.severity == ProblemSeverity::Error;
+        let harms = problem.code.affects_traffic()
+            && problem.code != Code::HighLatency
+            && problem.severity != ProblemSeverity::Notice;
+        if !harms || !problem.concerns(self.key) {
+            return None;
+        }
+        let own = self
+            .edges
+            .iter()
+            .filter(|(edge, _)| edge.side == ConnectionSide::Calling && edge.service == *self.key);
+        let other = problem.subject.service().filter(|service| *service != self.key);
+        let backend = other.filter(|other| own.clone().any(|(edge, _)| edge.backend == **other));
+        let dependency = other.filter(|_| backend.is_none());
+        let place = match &problem.subject {
+            AffectedObject::Service(_, cluster) if dependency.is_none() => cluster.as_ref(),
+            _ => None,
+        };
+        let harmed = own.clone().find(|(edge, counts)| {
+            (counts.failures > 0 || counts.refused > 0)
+                && backend.is_none_or(|backend| edge.backend == *backend)
+                && place.zip(edge.peer_cluster.as_ref()).is_none_or(|(place, peer)| place == peer)
+        });
+        if harmed.is_none() && !(is_error && dependency.is_some() && own.count() == 0) {
+            return None;
+        }
+        let cluster =
+            harmed.and_then(|(edge, _)| edge.peer_cluster.as_ref()).or(self.exporters.first().copied())?;
+        let [backend, dependency] = [backend, dependency].map(|service| service.map(ToString::to_string));
+        Some(Cause { intermittent: true, backend, dependency, ..cause(cluster, problem) })
+    }
+
+    /// The causes among the problems of the service's exporters.
+    fn exporter_causes(&self, problem: &Problem) -> Vec<Cause> {
         let cluster = match &problem.subject {
             AffectedObject::Service(service, cluster) if service == self.key => cluster.as_ref(),
-            AffectedObject::Service(backend, cluster) => {
-                return Vec::from_iter(self.backend_cause(problem, backend, cluster.as_ref()));
-            }
             AffectedObject::Cluster(cluster) => Some(cluster),
             AffectedObject::Federation => None,
             _ => return Vec::new(),
@@ -78,22 +116,6 @@ impl ImportEvidence<'_> {
             Code::CallsFail => self.ready == Some(true) && calls_fail(),
             _ => false,
         }
-    }
-
-    /// An error of another service, if a route sends failing requests to it.
-    fn backend_cause(
-        &self,
-        problem: &Problem,
-        backend: &ServiceKey,
-        cluster: Option<&ClusterName>,
-    ) -> Option<Cause> {
-        let is_routed = || self.failing_edges(backend).any(|edge| edge.service == *self.key);
-        let cluster = cluster.or(self.exporters.first().copied())?;
-        (problem.severity == ProblemSeverity::Error && is_routed()).then(|| Cause {
-            intermittent: true,
-            backend: Some(backend.to_string()),
-            ..cause(cluster, problem)
-        })
     }
 
     fn ongoing(&self, cluster: Option<&ClusterName>) -> impl Iterator<Item = &SeenFailure> {
@@ -193,6 +215,15 @@ mod tests {
     }
 
     #[test]
+    fn the_last_service_of_a_chain_is_the_cause_for_those_that_it_affects() {
+        let mut problem = error(Code::HighErrorRate, in_west("shop/stock"));
+        assert_eq!(causes(&problem, true, &[], &[]), []);
+        problem.affected_services.insert("shop/cart".parse().unwrap());
+        let found = causes(&problem, true, &[], &[]);
+        assert_eq!(Vec::from_iter(found.iter().map(Cause::effect)), ["fail because of shop/stock"]);
+    }
+
+    #[test]
     fn a_backend_is_a_cause_if_a_route_sends_failing_requests_to_it() {
         let effects = |service: &str, errors| {
             let edge = RequestEdge {
@@ -207,7 +238,9 @@ mod tests {
                 is_encrypted: true,
             };
             let edges = [(edge, RequestCounts { requests: 9, failures: errors, ..RequestCounts::default() })];
-            let found = causes(&error(Code::ApplicationRefuses, in_west("shop/cart-v2")), true, &[], &edges);
+            let mut problem = error(Code::ApplicationRefuses, in_west("shop/cart-v2"));
+            problem.affected_services.insert(service.parse().unwrap());
+            let found = causes(&problem, true, &[], &edges);
             Vec::from_iter(found.iter().map(Cause::effect))
         };
         assert_eq!(effects("shop/cart", 9), ["fail if a route sends them to shop/cart-v2"]);

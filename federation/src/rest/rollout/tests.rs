@@ -105,7 +105,7 @@ fn only_the_requested_version_can_be_rejected() {
         "east Pending its agent does not have it"
     );
     let unraised = RolloutFacts { stores_routes: false, ..facts(vec![own(1)], vec![received(1)]) };
-    assert!(verdict(unraised).starts_with("west Rejected routes cannot travel before"));
+    assert!(verdict(unraised).starts_with("west Rejected routes cannot be federation-wide before"));
 }
 
 #[test]

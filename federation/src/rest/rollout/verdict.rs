@@ -164,7 +164,8 @@ impl RolloutFacts {
             .or_else(|| (own.digest != newest.digest).then(|| pending("the replicas of its agent differ")))
             .or(rejection)
             .or_else(|| {
-                let reason = "routes cannot travel before `sealane server raise-version`".to_owned();
+                let reason =
+                    "routes cannot be federation-wide before `sealane server raise-version`".to_owned();
                 is_unsendable.then_some(Obstacle { state: RolloutState::Rejected, reason })
             })
             .or_else(|| own.obstacle.clone())

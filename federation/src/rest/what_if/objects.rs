@@ -27,6 +27,8 @@ pub(super) struct WhatIfObjects {
     exports: BTreeMap<ServiceKey, ParsedServiceExport>,
     /// The routes and TrafficPolicies, which the cluster's agent simulates.
     pub(super) routes: Vec<RoutingDocument>,
+    /// The AccessPolicies, which the agent parses and simulates.
+    pub(super) access_policies: Vec<Value>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -94,10 +96,18 @@ struct PortFields {
 
 impl WhatIfObjects {
     pub(super) fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.exports.is_empty() && self.routes.is_empty()
+        self.services.is_empty()
+            && self.exports.is_empty()
+            && self.routes.is_empty()
+            && self.access_policies.is_empty()
     }
 
-    /// Adds a Service, a ServiceExport, a route, a TrafficPolicy, or the items of a `List`. Other kinds are ignored.
+    /// The services that have an assumed Service or ServiceExport.
+    pub(super) fn redefined(&self) -> impl Iterator<Item = String> {
+        self.services.keys().chain(self.exports.keys()).map(ToString::to_string)
+    }
+
+    /// Adds a Service, a ServiceExport, a route, a policy, or the items of a `List`. Other kinds are ignored.
     pub(super) fn add(&mut self, mut object: Value) -> Result<(), String> {
         let kind = object.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
         match kind.as_str() {
@@ -121,6 +131,14 @@ impl WhatIfObjects {
                 let key = key(&object.metadata)?;
                 let declared = export(object).map_err(|error| format!("ServiceExport {key}: {error}"))?;
                 self.exports.insert(key, declared);
+                Ok(())
+            }
+            "AccessPolicy"
+                if object["apiVersion"]
+                    .as_str()
+                    .is_none_or(|version| version.starts_with("sealane.dev/")) =>
+            {
+                self.access_policies.push(object);
                 Ok(())
             }
             _ => crate::rest::routes::document(&object).map(|route| self.routes.extend(route)),

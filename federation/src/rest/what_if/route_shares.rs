@@ -1,8 +1,8 @@
-//! Simulates routes and TrafficPolicies: first in the agent of their own cluster, then in the clusters that they travel to.
+//! Simulates routes and TrafficPolicies: first in the agent of their own cluster, then in the clusters that import them.
 
 use crate::context::ServerContext;
 use crate::rest::ApiErrorResponse;
-use crate::rest::routes::{ask_agents, importers, limited};
+use crate::rest::routes::{ask_agents, confirmed, importers, limited};
 use crate::summaries::ReplicaAnswers;
 use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument, SentObjects, Simulation};
 use sealane_api::routes::SharesChange;
@@ -13,7 +13,7 @@ use sealane_core::state::{Cluster, State};
 use std::collections::BTreeMap;
 
 /// The most importing clusters that one request simulates.
-const MAX_SIMULATED_IMPORTERS: usize = 100;
+pub(super) const MAX_SIMULATED_IMPORTERS: usize = 100;
 
 /// The simulated shares of all clusters.
 #[derive(Debug, Default)]
@@ -23,10 +23,11 @@ pub(super) struct SimulatedShares {
 }
 
 impl SimulatedShares {
-    fn add(&mut self, cluster: &ClusterName, simulation: Simulation) {
+    fn add(&mut self, state: &State, cluster: &ClusterName, simulation: Simulation) {
         let changes = simulation.changes.into_iter();
         self.changes.extend(changes.map(|change| SharesChange { cluster: cluster.to_string(), ..change }));
-        self.warnings.extend(simulation.warnings.iter().map(|warning| format!("in {cluster}: {warning}")));
+        let warnings = simulation.warnings.into_iter().chain(confirmed(state, &simulation.findings));
+        self.warnings.extend(warnings.map(|warning| format!("in {cluster}: {warning}")));
     }
 }
 
@@ -49,17 +50,17 @@ pub(super) async fn simulate(
     let mut own =
         own.map_err(|why| ApiErrorResponse::not_found(format!("cluster {}: {why}", source.name)))?;
     let (sent, mut shares) = (std::mem::take(&mut own.sent), SimulatedShares::default());
-    shares.add(&source.name, own);
+    shares.add(state, &source.name, own);
     let mut received: BTreeMap<ClusterId, Vec<SentObjects>> = BTreeMap::new();
     for sent in sent {
         let Ok(service) = ServiceKey::parse(&sent.service) else { continue };
         match routing_owner(state, &service).map(|owner| owner.cluster) {
             Some(owner) if owner.id != source.id => shares.warnings.push(format!(
-                "the objects for {service} would not travel, and would show Conflicted: {} has the oldest export",
+                "the objects for {service} would not apply federation-wide, and would show Conflicted: {} has the oldest export",
                 owner.name
             )),
             Some(_) if !serving.supports_routes() => shares.warnings.push(format!(
-                "the objects for {service} would not travel before `sealane server raise-version`"
+                "the objects for {service} would not apply federation-wide before `sealane server raise-version`"
             )),
             _ => {
                 for importer in importers(state, &service, source.id) {
@@ -81,7 +82,7 @@ pub(super) async fn simulate(
     for (id, answers) in ask_agents(serving, queries).await? {
         let Some(name) = state.clusters.get(&id).map(|cluster| &cluster.name) else { continue };
         match simulation(Some(answers)) {
-            Ok(simulation) => shares.add(name, simulation),
+            Ok(simulation) => shares.add(state, name, simulation),
             Err(why) => shares.warnings.push(format!("{name} was not simulated: {why}")),
         }
     }
@@ -101,7 +102,7 @@ fn unready(state: &State, service: &ServiceKey, importer: &Cluster) -> BTreeMap<
 pub(super) fn owner_warning(change: &RoutingOwnerChange) -> String {
     let RoutingOwnerChange { service, before, after, objects_before, objects_after } = change;
     format!(
-        "the right to send routes for {service} would move from {before} to {after} (objects that travel: \
+        "the right to send routes for {service} would move from {before} to {after} (federation-wide objects: \
          {objects_before} from {before}, then {objects_after} from {after})"
     )
 }

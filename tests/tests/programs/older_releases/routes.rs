@@ -53,8 +53,14 @@ fn routes_travel_only_after_the_version_is_raised_and_servers_can_go_back_until_
 
         replace_server(&mut federation, lab).await?;
         check_sync(&west, &east, "with-new-servers").await?;
-        expect(lab, &federation, WAIT, 4, &["routes cannot travel before `sealane server raise-version`"])
-            .await?;
+        expect(
+            lab,
+            &federation,
+            WAIT,
+            4,
+            &["routes cannot be federation-wide before `sealane server raise-version`"],
+        )
+        .await?;
 
         replace_server(&mut federation, released).await?;
         check_sync(&west, &east, "after-the-step-back").await?;

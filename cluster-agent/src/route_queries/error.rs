@@ -1,0 +1,29 @@
+//! Why a query about traffic has no answer.
+
+use sealane_core::name::NameError;
+use sealane_route::object::{Target, TargetKind};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TrafficQueryError {
+    #[error(transparent)]
+    InvalidName(#[from] NameError),
+    #[error("there is no {0}{hint}", hint = local_hint(.0))]
+    NoParent(Target),
+    #[error("{0} has no TCP port {1}")]
+    NoPort(Target, u16),
+    #[error("an AccessPolicy cannot be read: {0}")]
+    UnreadablePolicy(#[from] serde_json::Error),
+    #[error("an AccessPolicy is invalid: {0}")]
+    UnnamedPolicy(#[from] sealane_agent_model::index::FieldError),
+}
+
+fn local_hint(parent: &Target) -> &'static str {
+    if parent.kind == TargetKind::Import { "; for the cluster's own Service, add --local" } else { "" }
+}
+
+/// A refusal reaches the server as text.
+impl From<TrafficQueryError> for String {
+    fn from(error: TrafficQueryError) -> Self {
+        error.to_string()
+    }
+}

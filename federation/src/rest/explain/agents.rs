@@ -1,0 +1,108 @@
+//! Adds what only agents know to an explanation: the calling cluster's shares, and the names of pods.
+
+use super::decisions::describe_path;
+use super::usage::ServiceUsage;
+use crate::context::ServerContext;
+use crate::rest::callers::CallerEjections;
+use crate::rest::pod_names::{EndpointRef, PodNames};
+use crate::rest::routes::{AgentError, ask_one, confirmed};
+use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
+use sealane_api::routes::ServiceShares;
+use sealane_api::{Decision, DecisionOutcome, EndpointUsage, Explanation, SubjectKind};
+use sealane_core::compute::reachability::ImportDataplane;
+use sealane_core::compute::report::{ServiceReport, TargetDecision};
+use sealane_core::state::State;
+use std::collections::BTreeSet;
+
+pub(super) async fn add(
+    explanation: &mut Explanation,
+    serving: &ServerContext,
+    report: &ServiceReport,
+    ejections: &CallerEjections<'_>,
+) {
+    let endpoint =
+        |it: &Decision| Some(EndpointRef { cluster: it.cluster.clone(), endpoint: it.endpoint.clone()? });
+    let (mut names, endpoints) =
+        (PodNames::default(), explanation.decisions.iter().filter_map(endpoint).collect());
+    let (shares, ()) = tokio::join!(shares(serving, report, ejections), names.resolve(serving, endpoints));
+    for decision in &mut explanation.decisions {
+        decision.pod =
+            decision.endpoint.as_ref().and_then(|id| names.get(&decision.cluster, id)).map(str::to_owned);
+    }
+    match shares {
+        Ok(shares) => explanation.routing = shares,
+        Err(why) => {
+            explanation.routing_error = Some(format!(
+                "the shares, routes and TrafficPolicies of {} are not known: {why}",
+                report.importer
+            ));
+        }
+    }
+    let service = report.service.to_string();
+    let targets = explanation
+        .routing
+        .iter()
+        .flat_map(ServiceShares::backends)
+        .filter_map(|backend| backend.target.as_ref());
+    explanation.ejections =
+        ejections.rows(&targets.map(|target| target.service.as_str()).chain([service.as_str()]).collect());
+    if let Some(shares) = &explanation.routing {
+        let usage = ServiceUsage::new(&report.service, shares, ejections.all);
+        mark(&mut explanation.decisions, report, &usage, &serving.state());
+    }
+}
+
+/// `None` if no proxy balances the service: it is not imported, is headless, or has no TCP port.
+async fn shares(
+    serving: &ServerContext,
+    report: &ServiceReport,
+    ejections: &CallerEjections<'_>,
+) -> Result<Option<ServiceShares>, AgentError> {
+    if report.not_imported.is_some() || report.headless {
+        return Ok(None);
+    }
+    let query = RouteQuery::Shares { service: report.service.to_string(), ejections: ejections.counts() };
+    let RouteAnswer::Shares { mut shares, findings } = ask_one(serving, &report.importer, query).await?
+    else {
+        return Err(AgentError::OtherQuery);
+    };
+    shares.notes.extend(confirmed(&serving.state(), &findings));
+    if report.front == ImportDataplane::KubeProxy && (shares.policy.is_some() || !shares.routes.is_empty()) {
+        shares.notes.push(
+            "callers without a sidecar follow routes and policies only where they cross a gateway".to_owned(),
+        );
+    }
+    Ok(Some(shares).filter(|shares| !shares.ports.is_empty()))
+}
+
+/// Sets the usage of everything that sidecars can reach.
+fn mark(decisions: &mut [Decision], report: &ServiceReport, usage: &ServiceUsage<'_>, state: &State) {
+    let is_open = |decision: &Decision, target: &TargetDecision| {
+        decision.outcome != DecisionOutcome::Rejected
+            && !decision.unreached
+            && target.access.is_none_or(|access| access.with_sidecar.is_ok())
+    };
+    let open: Vec<_> =
+        decisions.iter_mut().zip(&report.decisions).filter(|(it, target)| is_open(it, target)).collect();
+    let admitted = open.iter().filter(|(it, _)| it.kind == SubjectKind::Endpoint && !usage.is_ejected(it));
+    let with_alternative: BTreeSet<_> = admitted.map(|(_, target)| &target.cluster).collect();
+    for (decision, target) in open {
+        let (mut found, mut why) = usage.of(decision, with_alternative.contains(&target.cluster));
+        let leads_to_it = |backend: &&str| {
+            let shard = || state.shard(&backend.parse().ok()?, state.cluster_named(&target.cluster)?.id);
+            let address = decision.address.parse();
+            decision.kind == SubjectKind::Gateway
+                || shard().is_some_and(|shard| shard.endpoints.ready().any(|one| address == Ok(one.address)))
+        };
+        if found == EndpointUsage::Standby
+            && let Some(backend) = usage.other_backends(target.cluster.as_str()).find(leads_to_it)
+        {
+            (found, why) = (EndpointUsage::Used, Some(format!("it gets the share of the backend {backend}")));
+        }
+        decision.usage = Some(found);
+        if let Some(why) = why {
+            decision.reason =
+                format!("{why}; {}", describe_path(target, report).as_ref().unwrap_or(&decision.reason));
+        }
+    }
+}
