@@ -1,5 +1,8 @@
 //! `sealane explain` agrees with the proxies' configuration.
 
+mod decision;
+mod generated;
+
 use anyhow::{Context, Result, ensure};
 use sealane_api::{CandidatePath, DecisionOutcome, Explanation};
 use sealane_client::rest::StatusClient;
