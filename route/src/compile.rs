@@ -5,7 +5,7 @@ use crate::limits::{MAX_BYTES_PER_PARENT, MAX_MATCHES_PER_PORT, MAX_REGEXES_PER_
 use crate::matches::RequestMatch;
 use crate::object::{BackendRef, ObjectContent, ObjectKey, ParentRef, RoutingObject, Target};
 use crate::policy::TrafficPolicySpec;
-use crate::table::{ActivePolicy, Backend, PortRoutes, Routing, Rule};
+use crate::table::{ActivePolicy, Backend, InvalidBackend, PortRoutes, Routing, Rule};
 use sealane_core::model::service::{Port, Protocol};
 use std::collections::BTreeMap;
 
@@ -120,7 +120,9 @@ fn resolve_rules(
         let target =
             backend.target.as_ref().map_err(|reason| RouteCondition::unresolved("InvalidKind", reason));
         target.and_then(|target| resolve(object, target, backend.port)).unwrap_or_else(|condition| {
-            let invalid = Backend::Invalid(condition.message.clone());
+            let missing = backend.target.as_ref().ok().filter(|_| condition.reason == "BackendNotFound");
+            let missing = missing.map(|target| target.service.clone());
+            let invalid = Backend::Invalid(InvalidBackend { reason: condition.message.clone(), missing });
             failure.get_or_insert(condition);
             invalid
         })

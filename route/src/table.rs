@@ -2,6 +2,10 @@
 //!
 //! The wire form is JSON. Unknown fields are errors, so a proxy never ignores a part that a newer agent added.
 
+mod invalid_backend;
+
+pub use invalid_backend::InvalidBackend;
+
 use crate::duration::RouteDuration;
 use crate::filter::Filters;
 use crate::kind::ObjectKind;
@@ -189,7 +193,18 @@ pub enum Backend {
         address: SocketAddr,
     },
     /// A reference that does not resolve, with the reason. Its share of the requests gets 500.
-    Invalid(String),
+    Invalid(InvalidBackend),
+}
+
+impl Backend {
+    /// The service under which the backend's requests are counted.
+    #[must_use]
+    pub fn service(&self) -> Option<&ServiceKey> {
+        match self {
+            Backend::Import { service, .. } | Backend::Local { service, .. } => Some(service),
+            Backend::Invalid(invalid) => invalid.missing.as_ref(),
+        }
+    }
 }
 
 impl fmt::Display for Backend {

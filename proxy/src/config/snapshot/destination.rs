@@ -5,7 +5,7 @@ use super::routing::PortRouting;
 use super::{ConfigSnapshot, ImportPort, OutboundPort};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
-use sealane_route::table::{Backend, Rule};
+use sealane_route::table::{Backend, InvalidBackend, Rule};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -40,7 +40,7 @@ pub(crate) struct ResolvedDestination<'a> {
 pub(crate) enum BackendError {
     /// The agent found the backend invalid, and sent this message.
     #[error("{0}")]
-    Invalid(String),
+    Invalid(InvalidBackend),
     #[error("{0} is unknown to this proxy")]
     Unknown(Box<Backend>),
     #[error("the rule has no backend with a weight above 0")]
@@ -53,6 +53,17 @@ pub(crate) enum BackendError {
 pub(crate) struct RouteBackendError {
     route: String,
     cause: BackendError,
+}
+
+impl RouteBackendError {
+    /// The service that the rule names, if it does not exist.
+    pub(crate) fn missing_service(&self) -> Option<&ServiceKey> {
+        match &self.cause {
+            BackendError::Invalid(invalid) => invalid.missing.as_ref(),
+            BackendError::Unknown(backend) => backend.service(),
+            BackendError::NoWeight => None,
+        }
+    }
 }
 
 impl ConfigSnapshot {
