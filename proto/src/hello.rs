@@ -49,6 +49,8 @@ pub const FEATURE_TOKEN_RULES: &str = "token-rules";
 pub const FEATURE_AUTHORIZERS: &str = "authorizers";
 /// The agent or the server accepts aggregates of requests.
 pub const FEATURE_REQUESTS: &str = "requests";
+/// The agent reads `Requests.proxy_errors`. Without it, a proxy reports its error responses as failed connections.
+pub const FEATURE_PROXY_ERRORS: &str = "proxy-errors";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

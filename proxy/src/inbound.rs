@@ -11,6 +11,7 @@ mod http;
 mod migration;
 mod observe;
 mod port_policy;
+mod refusals;
 pub(crate) mod revocation;
 pub(crate) mod route;
 mod session;
@@ -43,6 +44,7 @@ use connect_retry::{
 use handshake_authz::HandshakeAuthorizer;
 use handshake_config::HandshakeConfig;
 use observe::ObservedStream;
+use refusals::RefusedCaller;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_route::access::Denial;
 use sealane_trust::clock;
@@ -279,7 +281,9 @@ fn record_denial(
         .metrics
         .authz_audit
         .record(AuditEvent { service, caller, denials: &denials, outcome }, clock::now());
-    Some(format!("{caller} is denied by AccessPolicy {}", Denial::join(&denials)))
+    let why = format!("{caller} is denied by AccessPolicy {}", Denial::join(&denials));
+    RefusedCaller::Mtls { identity: caller, service }.record_connection(context, &denials, &why);
+    Some(why)
 }
 
 /// Connects an authenticated caller to a backend that allows it: the one already dialled, or else another.

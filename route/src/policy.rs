@@ -30,6 +30,9 @@ const GRPC_CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
+/// The gRPC status `UNAVAILABLE`.
+pub const GRPC_UNAVAILABLE: u8 = 14;
+
 /// The number of a gRPC status other than `OK`.
 #[must_use]
 pub fn grpc_code(name: &str) -> Option<u8> {

@@ -4,6 +4,7 @@
 
 mod balancer;
 mod ejection;
+mod ejection_watch;
 mod failure_run;
 pub mod hash;
 mod health;
@@ -16,6 +17,7 @@ mod port_stats;
 pub mod retry;
 
 pub use balancer::{Balancer, PodSpec};
+pub use ejection_watch::{EjectionPhase, EjectionWatch};
 pub use health::{Attempt, EjectionChanges, Outage, PortHealth};
 pub use picker::PickRequest;
 

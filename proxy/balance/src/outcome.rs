@@ -1,5 +1,10 @@
 //! How an attempt of a request ended. The balancer, the metrics and the spans all use this one value.
 
+use std::time::Duration;
+
+/// A client that half-closes does so right after its request. A FIN that comes later means that it has given up.
+pub const HALF_CLOSE_PERIOD: Duration = Duration::from_millis(20);
+
 /// The outcome of one attempt. It is known when the response ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
@@ -30,6 +35,21 @@ impl Outcome {
             (429, _) | (_, Some(8)) => Outcome::Overload,
             (_, Some(1 | 4)) => Outcome::Cancelled,
             _ => Outcome::Success,
+        }
+    }
+
+    /// The name in logs.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Outcome::Success => "success",
+            Outcome::ApplicationFailure => "application_failure",
+            Outcome::Overload => "overload",
+            Outcome::Timeout => "timeout",
+            Outcome::BrokenResponse => "broken_response",
+            Outcome::NotDelivered => "not_delivered",
+            Outcome::RefusedByMesh => "refused_by_mesh",
+            Outcome::Cancelled => "cancelled",
         }
     }
 }

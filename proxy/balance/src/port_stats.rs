@@ -77,7 +77,7 @@ pub(crate) struct PortStats {
     last_keyed: Option<u64>,
     last_transient: Option<u64>,
     spent_budget: i32,
-    last_attempt_ms: u64,
+    pub(crate) last_attempt_ms: u64,
 }
 
 impl PortStats {

@@ -3,9 +3,12 @@
 use crate::codec::ParseError;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use sealane_balance::outcome::Outcome;
+use sealane_route::matches::RouteRequest;
 
 /// The most characters of an error's details that go into a response.
 const MAX_DETAILS_LENGTH: usize = 512;
+/// The most characters that are kept of a refused request's method and path.
+const MAX_REQUEST_LENGTH: usize = 128;
 /// Ends details that were shortened.
 const ELLIPSIS: &str = "...";
 
@@ -108,7 +111,15 @@ impl ProxyErrorKind {
 pub struct ProxyError {
     pub(crate) kind: ProxyErrorKind,
     /// Printable ASCII that needs no escaping in `Proxy-Status` or `grpc-message`.
-    details: String,
+    details: Box<str>,
+    attribution: Option<Box<Attribution>>,
+}
+
+/// What the proxy reports about an error to its agent. It is not sent to the client.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Attribution {
+    object: String,
+    request: String,
 }
 
 impl ProxyError {
@@ -128,7 +139,39 @@ impl ProxyError {
             let end = details[..=room].rfind(' ').unwrap_or(room);
             details.replace_range(end.., ELLIPSIS);
         }
-        ProxyError { kind, details }
+        ProxyError { kind, details: details.into(), attribution: None }
+    }
+
+    /// Names the route or policy that caused the error.
+    #[must_use]
+    pub fn caused_by(mut self, kind: &str, name: &str) -> Self {
+        self.attribution.get_or_insert_default().object = format!("{kind} {name}");
+        self
+    }
+
+    /// Keeps the method and the path of the refused request.
+    #[must_use]
+    pub fn for_request(mut self, request: &impl RouteRequest) -> Self {
+        // A path parameter may be a session id, and a target that is no path may have a password.
+        let path =
+            request.path().split(|byte| b";#".contains(byte)).next().filter(|path| path.starts_with(b"/"));
+        let bytes = request.method().iter().chain(path.into_iter().flat_map(|path| b" ".iter().chain(path)));
+        let printable = |byte: &u8| if (b' '..=b'~').contains(byte) { char::from(*byte) } else { '?' };
+        self.attribution.get_or_insert_default().request =
+            bytes.take(MAX_REQUEST_LENGTH).map(printable).collect();
+        self
+    }
+
+    /// The object that caused the error, such as `AccessPolicy shop/cart`.
+    #[must_use]
+    pub fn object(&self) -> Option<&str> {
+        Some(self.attribution.as_ref()?.object.as_str()).filter(|object| !object.is_empty())
+    }
+
+    /// The method and the path of the refused request; empty if they were not kept.
+    #[must_use]
+    pub fn request(&self) -> &str {
+        self.attribution.as_ref().map_or("", |attribution| &attribution.request)
     }
 
     /// Why the proxy answers itself.
@@ -215,7 +258,7 @@ mod tests {
 
     #[test]
     fn long_details_are_cut_at_a_word() {
-        let details = |text: &str| ProxyError::new(ProxyErrorKind::Unavailable, text).details;
+        let details = |text: &str| ProxyError::new(ProxyErrorKind::Unavailable, text).details.into_string();
         assert_eq!(details(&"refused ".repeat(100)), format!("{}refused...", "refused ".repeat(62)));
         assert_eq!(details(&"a".repeat(512)), "a".repeat(512));
         assert_eq!(details(&"a".repeat(513)), format!("{}...", "a".repeat(509)));

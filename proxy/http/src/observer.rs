@@ -27,6 +27,9 @@ pub trait RequestRecorder {
     /// The head of a request has arrived. For HTTP/2, `traceparent` is the only header that it has.
     fn begin(&mut self, request: &impl RouteRequest) -> Self::Request;
 
+    /// The head of the final response has passed, and more will follow. It may be called again for the same response.
+    fn begin_response(&mut self, _request: &mut Self::Request) {}
+
     /// The response is complete, or the request has ended without that.
     fn end(&mut self, request: Self::Request, response: ObservedResponse);
 }
@@ -100,6 +103,11 @@ impl<R: RequestRecorder> HttpObserver<R> {
     /// Whether the rest of the connection is ignored.
     pub fn is_done(&self) -> bool {
         matches!(self.state, ObserverState::Opaque)
+    }
+
+    /// Whether the head of an HTTP/1 response has passed, and its body is not complete.
+    pub fn is_in_http1_response(&self) -> bool {
+        matches!(&self.state, ObserverState::Http1(observer) if observer.is_in_response())
     }
 
     /// Reads the next bytes that the client sent.

@@ -395,7 +395,7 @@ impl DiscoveryClient {
         let mut drain_reported = false;
         let accepts_stats = self.agent_has(hello::FEATURE_SUMMARIES);
         if let Some(stats_reporter) = &mut self.stats_reporter {
-            stats_reporter.reset();
+            stats_reporter.reset(&self.welcome);
         }
         if accepts_stats {
             self.send_stats(&requests)?;

@@ -14,6 +14,7 @@ use crate::context::ProxyContext;
 use crate::inbound::app_dialer::AppDialer;
 use crate::inbound::http::HttpHandler;
 use crate::inbound::observe::tap_refused_plaintext;
+use crate::inbound::refusals::RefusedCaller;
 use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
@@ -137,16 +138,22 @@ fn check_plaintext(context: &ProxyContext, from: SocketAddr, port: u16) -> Optio
             .record(AuditEvent { service: None, caller: &caller, denials, outcome }, clock::now());
         outcome == AuditOutcome::Refused
     };
+    let refuse = |denials: &[Denial], why: String| {
+        RefusedCaller::Plaintext { from: from.ip(), port }.record_connection(context, denials, &why);
+        why
+    };
     if plaintext_outcome(snapshot.mtls).is_some_and(|outcome| is_refused(&[], outcome)) {
-        return Some("the pod's policy requires mTLS, and the caller has no proxy".to_owned());
+        return Some(refuse(&[], "the pod's policy requires mTLS, and the caller has no proxy".to_owned()));
     }
     let (denials, outcome) = match snapshot.own_access.table().decide_plaintext(port) {
         AccessDecision::Allowed => return None,
         AccessDecision::Audited(denials) => (denials, AuditOutcome::Passed),
         AccessDecision::Denied(denials) => (denials, AuditOutcome::Refused),
     };
-    is_refused(&denials, outcome)
-        .then(|| format!("a caller without an identity is denied by AccessPolicy {}", Denial::join(&denials)))
+    is_refused(&denials, outcome).then(|| {
+        let policies = Denial::join(&denials);
+        refuse(&denials, format!("a caller without an identity is denied by AccessPolicy {policies}"))
+    })
 }
 
 /// Forwards a plaintext connection to the application, or rejects it.

@@ -3,11 +3,13 @@
 use super::port_policy::service_of_port;
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
-use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::connections::{ConnectionGuard, HangExemption};
 use crate::telemetry::metrics::ProxyMetrics;
-use crate::telemetry::requests::{EdgePosition, EdgeRef, RequestStatus, ServiceRequests};
+use crate::telemetry::requests::{
+    EdgePosition, EdgeRef, PodAttempt, RequestSample, RequestStatus, ServiceRequests,
+};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
-use sealane_balance::outcome::{AttemptEnd, Outcome};
+use sealane_balance::outcome::{AttemptEnd, HALF_CLOSE_PERIOD, Outcome};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -20,7 +22,7 @@ use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 
 /// Records the requests of one caller connection.
@@ -34,16 +36,36 @@ struct InboundRecorder {
     application: SocketAddr,
     /// The end that closed the connection first.
     closed_by: Option<ConnectionSide>,
+    /// When the caller last sent bytes.
+    last_received: Instant,
+    hang_exemption: HangExemption,
+}
+
+/// A request in flight.
+struct InboundRequest {
+    began: Instant,
+    time_to_head: Option<Duration>,
+    detail: Option<Box<RequestDetail>>,
 }
 
 impl RequestRecorder for InboundRecorder {
-    type Request = (Instant, Option<Box<RequestDetail>>);
+    type Request = InboundRequest;
 
-    fn begin(&mut self, request: &impl RouteRequest) -> Self::Request {
-        (Instant::now(), self.metrics.sinks.begin(ConnectionSide::Called, request))
+    fn begin(&mut self, request: &impl RouteRequest) -> InboundRequest {
+        let began = self.last_received;
+        InboundRequest {
+            began,
+            time_to_head: None,
+            detail: self.metrics.sinks.begin(ConnectionSide::Called, request),
+        }
     }
 
-    fn end(&mut self, (began, detail): Self::Request, mut response: ObservedResponse) {
+    fn begin_response(&mut self, request: &mut InboundRequest) {
+        request.time_to_head.get_or_insert_with(|| request.began.elapsed());
+    }
+
+    fn end(&mut self, request: InboundRequest, mut response: ObservedResponse) {
+        let InboundRequest { began, time_to_head, detail } = request;
         if self.closed_by == Some(ConnectionSide::Called) {
             response.record.end.get_or_insert(AttemptEnd::Interrupted(Outcome::BrokenResponse));
         }
@@ -56,10 +78,12 @@ impl RequestRecorder for InboundRecorder {
         };
         // Plaintext requests are seen only on some ports, so their counts would mislead.
         if self.metrics.sinks.counts_requests() && self.caller.is_some() {
-            // A proxy's own error is not the pod's.
-            let application =
-                response.proxy_error.is_none().then(|| (self.application.ip(), status.is_pod_failure()));
-            self.requests.record(&mut self.position, labels, (status, duration), application);
+            let sample = RequestSample { status, duration, time_to_head, retries: 0 };
+            let pod = PodAttempt { backend: &self.requests.service, address: self.application.ip(), sample };
+            self.requests.record(&mut self.position, labels, &sample, Some(pod));
+            if status.outcome == Outcome::Cancelled {
+                self.hang_exemption.apply();
+            }
         }
         if let Some(mut detail) = detail {
             detail.reason = response.proxy_error.unwrap_or_default();
@@ -108,6 +132,8 @@ impl<'a, S> ObservedStream<'a, S> {
                     is_foreign: info.is_foreign,
                     application,
                     closed_by: None,
+                    last_received: Instant::now(),
+                    hang_exemption: connection.hang_exemption(),
                 };
                 Box::new(HttpObserver::new(recorder, Limits::default()))
             });
@@ -129,9 +155,15 @@ impl<S: PeerStream> AsyncBufRead for ObservedStream<'_, S> {
         let read = ready!(Pin::new(&mut **stream).poll_fill_buf(cx));
         if !matches!(read, Ok([_, ..])) {
             record_close(slot, ConnectionSide::Calling);
+            // Count abandoned requests now, as the calling proxy does. A hung application never closes the connection.
+            slot.take_if(|observer| {
+                !observer.is_in_http1_response()
+                    && observer.recorder_mut().last_received.elapsed() >= HALF_CLOSE_PERIOD
+            });
         }
         let bytes = read?;
         if let Some((observer, new @ [_, ..])) = slot.as_mut().zip(bytes.get(*observed..)) {
+            observer.recorder_mut().last_received = Instant::now();
             observer.on_client_bytes(new);
             *observed = bytes.len();
             slot.take_if(|observer| observer.is_done());

@@ -9,6 +9,7 @@ mod attempt;
 pub(crate) mod authorizer;
 mod deleted_service;
 mod dispatch;
+mod ejections;
 mod failure_summary;
 mod filters;
 mod mirror;

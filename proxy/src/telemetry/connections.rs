@@ -144,7 +144,7 @@ struct ConnectionRecord {
     traffic: ByteCounters,
     /// The sent and received bytes that are already included in the stats for the agent.
     counted: [AtomicU64; 2],
-    /// Whether the connection was already counted as unanswered by the application.
+    /// Whether the connection was already counted as unanswered by the application, itself or by its requests.
     unanswered: AtomicBool,
     info: Mutex<ConnectionInfo>,
     revoked: Arc<RevocationSignal>,
@@ -243,6 +243,8 @@ pub(crate) struct OpenConnection {
 pub(crate) struct ConnectionLog {
     pub(super) metrics: Arc<ProxyMetrics>,
     stats: ConnectionStats,
+    /// Whether the agent is older, and learns of error responses only as failed connections.
+    pub(super) reports_errors_as_failures: AtomicBool,
     app_activity: Mutex<AppHangDetector>,
     next: AtomicU64,
     ring: Mutex<RecordRing>,
@@ -262,6 +264,7 @@ impl ConnectionLog {
         Arc::new(ConnectionLog {
             stats: ConnectionStats::new(Arc::clone(&metrics.services)),
             metrics,
+            reports_errors_as_failures: AtomicBool::new(false),
             app_activity: Mutex::default(),
             next: AtomicU64::new(1),
             ring: Mutex::default(),
@@ -320,12 +323,20 @@ impl ConnectionLog {
         self.stats.record_failures(StatsKey { direction, service, cluster: None }, &[failure], now_ms());
     }
 
-    /// Counts an error response of the proxy. The agent learns of those that no failed connection explains.
-    pub(crate) fn request_failed(&self, key: StatsKey<'_>, error: &ProxyError) {
-        self.metrics.requests.record_error(key.direction, key.service, error.kind());
-        if let Some(failure) = ConnectFailure::from_proxy_error(key.direction, error) {
+    /// Counts an error response of the proxy.
+    pub(crate) fn request_failed(&self, edge: RequestEdge, error: &ProxyError) {
+        let direction = match edge.side {
+            summary::ConnectionSide::Calling => TrafficDirection::Outbound,
+            summary::ConnectionSide::Called => TrafficDirection::Inbound,
+        };
+        self.metrics.requests.record_error(direction, &edge.service, error.kind());
+        if self.reports_errors_as_failures.load(Ordering::Relaxed)
+            && let Some(failure) = ConnectFailure::from_proxy_error(direction, error)
+        {
+            let key = StatsKey { direction, service: &edge.service, cluster: edge.peer_cluster.as_ref() };
             self.stats.record_failures(key, &[failure], now_ms());
         }
+        self.metrics.requests.proxy_errors.record(edge, error);
     }
 
     /// Takes the failures and traffic counted since the last call, including the bytes of open connections.
@@ -333,7 +344,7 @@ impl ConnectionLog {
         self.take_stats_at(now_ms())
     }
 
-    fn take_stats_at(&self, now: u64) -> (Vec<summary::CallFailure>, Vec<summary::TrafficStats>) {
+    pub(crate) fn take_stats_at(&self, now: u64) -> (Vec<summary::CallFailure>, Vec<summary::TrafficStats>) {
         let entries: Vec<Arc<ConnectionRecord>> = lock(&self.open).values().cloned().collect();
         for entry in &entries {
             self.count_bytes(entry, &lock(&entry.info));
@@ -366,6 +377,17 @@ impl ConnectionLog {
     }
 }
 
+/// Takes a connection out of the hang detection.
+#[derive(Debug)]
+pub(crate) struct HangExemption(Arc<ConnectionRecord>);
+
+impl HangExemption {
+    /// Call it when a request of the connection counts as cancelled.
+    pub(crate) fn apply(&self) {
+        self.0.unanswered.store(true, Ordering::Relaxed);
+    }
+}
+
 /// A handle to an open connection. Finishing or dropping it records the end.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard {
@@ -378,6 +400,11 @@ impl ConnectionGuard {
     /// The connection's byte counters.
     pub(crate) fn traffic(&self) -> &ByteCounters {
         &self.entry.traffic
+    }
+
+    /// The handle with which the observer of the connection's requests exempts it from the hang detection.
+    pub(crate) fn hang_exemption(&self) -> HangExemption {
+        HangExemption(Arc::clone(&self.entry))
     }
 
     /// The proxy's metrics.

@@ -3,22 +3,28 @@
 //! Invariant: labels come from the configuration, from verified identities and from status codes, never from a request.
 
 mod edges;
+mod ejections;
 mod exposition;
+mod proxy_errors;
 mod status;
 
-pub(crate) use edges::{EdgePosition, EdgeRef, ServiceRequests};
-pub(crate) use status::RequestStatus;
+pub(crate) use edges::{EdgePosition, EdgeRef, PodAttempt, ServiceRequests};
+pub(crate) use status::{RequestSample, RequestStatus};
 
 use super::metrics::TrafficDirection;
 use edges::EdgeTable;
+use ejections::EjectionTable;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use proxy_errors::ProxyErrorTable;
+use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
 use sealane_http::ProxyErrorKind;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
 
 /// What became of a retry that a route or a TrafficPolicy asked for.
@@ -66,6 +72,8 @@ struct ErrorLabels {
 #[derive(Debug, Default)]
 pub(crate) struct RequestMetrics {
     pub(crate) edges: Arc<EdgeTable>,
+    pub(crate) proxy_errors: ProxyErrorTable,
+    pub(crate) ejected: EjectionTable,
     retries: Family<RetryLabels, Counter>,
     errors: Family<ErrorLabels, Counter>,
     ejections: Family<ServiceLabels, Counter>,
@@ -97,6 +105,12 @@ impl RequestMetrics {
         );
     }
 
+    /// Takes the counts since the last report, and adds the current ejections.
+    pub(crate) fn take_report(&self) -> RequestSummary {
+        let (proxy_errors, ejections) = (self.proxy_errors.take_report(), self.ejected.report(now_ms()));
+        RequestSummary { proxy_errors, ejections, ..self.edges.take_report() }
+    }
+
     /// Counts a retry.
     pub(crate) fn record_retry(&self, service: &ServiceKey, result: RetryResult) {
         let result = match result {
@@ -113,24 +127,7 @@ impl RequestMetrics {
         service: &ServiceKey,
         kind: ProxyErrorKind,
     ) {
-        let error = match kind {
-            ProxyErrorKind::BadRequest | ProxyErrorKind::HeadTooLarge | ProxyErrorKind::HeadTimeout => {
-                "bad_request"
-            }
-            ProxyErrorKind::Denied => "denied",
-            ProxyErrorKind::Unauthenticated => "unauthenticated",
-            ProxyErrorKind::AuthorizationUnavailable => "authorization_unavailable",
-            ProxyErrorKind::NotFound | ProxyErrorKind::Unavailable | ProxyErrorKind::ConnectionRefused => {
-                "unavailable"
-            }
-            ProxyErrorKind::ConnectionLimit | ProxyErrorKind::MemoryLimit => "limit",
-            ProxyErrorKind::BadResponse | ProxyErrorKind::ConnectionTerminated => "bad_response",
-            ProxyErrorKind::NoRoute => "no_route",
-            ProxyErrorKind::InvalidRoute => "invalid_route",
-            ProxyErrorKind::Timeout => "timeout",
-            ProxyErrorKind::RateLimited => "rate_limited",
-            ProxyErrorKind::Injected(..) => "injected",
-        };
+        let error = proxy_errors::cause_of(kind).as_str();
         self.errors.get_or_create(&ErrorLabels { direction, service: service.to_string(), error }).inc();
     }
 
@@ -157,7 +154,7 @@ pub fn sample_edge_metrics(service: &ServiceKey) -> Result<String, std::fmt::Err
     let (edges, mut registry, mut text) =
         (Arc::<EdgeTable>::default(), Registry::with_prefix("sealane_proxy"), String::new());
     let requests = edges.service(ConnectionSide::Calling, service);
-    requests.record(&mut None, EdgeRef::default, Default::default(), None);
+    requests.record(&mut None, EdgeRef::default, &RequestSample::default(), None);
     registry.register_collector(Box::new(exposition::EdgeCollector(edges)));
     prometheus_client::encoding::text::encode(&mut text, &registry).map(|()| text)
 }

@@ -1,7 +1,7 @@
 //! The retries that a route or a TrafficPolicy gives one request: how many, and after which backoff.
 
 use super::{RetryBudget, RetryCause};
-use sealane_route::policy::{RetryPolicy, grpc_code};
+use sealane_route::policy::{GRPC_UNAVAILABLE, RetryPolicy, grpc_code};
 use sealane_route::table::Retry;
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_DOUBLINGS: u32 = 3;
 /// The longest pushback for which a request is held. After a longer one, the client gets the response.
 const MAX_PUSHBACK: Duration = Duration::from_secs(30);
-const GRPC_UNAVAILABLE: u8 = 14;
 
 /// The retry settings that apply to a request.
 #[derive(Debug, Clone, Copy, Default)]

@@ -136,7 +136,14 @@ impl<T> Http1Observer<T> {
                 }
             }
         }
+        if self.is_in_response() {
+            recorder.begin_response(&mut self.waiting.front_mut()?.1);
+        }
         Some(())
+    }
+
+    pub(super) fn is_in_response(&self) -> bool {
+        self.response.is_some()
     }
 
     fn read_response_head(&mut self, bytes: &mut &[u8], limits: &Limits) -> Option<()> {

@@ -179,7 +179,7 @@ impl<T> Http2Observer<T> {
     ) -> Option<()> {
         self.server.read(bytes, limits, |stream, event| {
             if let StreamEvent::Headers { fields, ends_stream } = event {
-                let Some((_, seen)) = self.streams.get_mut(&stream) else { return };
+                let Some((request, seen)) = self.streams.get_mut(&stream) else { return };
                 let status = number(&fields.status)
                     .filter(|status| (200..1000).contains(status))
                     .unwrap_or(seen.record.status);
@@ -189,6 +189,9 @@ impl<T> Http2Observer<T> {
                     ProxyStatus::parse(&fields.proxy_status),
                 );
                 if !ends_stream {
+                    if status != 0 {
+                        recorder.begin_response(request);
+                    }
                     return;
                 }
             }

@@ -13,11 +13,10 @@ use crate::authz::token::RequestToken;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
+use crate::inbound::refusals::RefusedCaller;
 use crate::supervisor::ProbeProtocol;
-use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::connections::ConnectionInfo;
-use crate::telemetry::metrics::TrafficDirection;
-use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::name::ServiceKey;
 use sealane_http::{PeerBucket, ProxyError};
 use sealane_route::access::{
     AccessDecision, AuthorizerCall, CallerIdentity, Denial, PolicyMode, RequestDecision, RequestRules,
@@ -40,7 +39,6 @@ pub(super) struct PolicyEnforcer {
     scope: PolicyScope,
     pub(super) application: SocketAddr,
     pub(super) service: Option<ServiceKey>,
-    cluster: Option<ClusterName>,
     /// `None` for a plaintext caller.
     caller: Option<CallerIdentity>,
     pub(super) from: IpAddr,
@@ -131,7 +129,6 @@ impl PolicyEnforcer {
             scope: PolicyScope::of(info.is_local, info.service.as_ref()),
             application,
             service: info.service.clone(),
-            cluster: info.cluster.clone(),
             peer: caller.as_ref().map_or(PLAINTEXT_PEER, CallerIdentity::identity).into(),
             caller,
             from,
@@ -253,10 +250,13 @@ impl PolicyEnforcer {
 
     /// Counts an error response of the proxy to this caller.
     pub(super) fn record_error(&self, error: &ProxyError) {
-        if let Some(service) = &self.service {
-            let key =
-                StatsKey { direction: TrafficDirection::Inbound, service, cluster: self.cluster.as_ref() };
-            self.context.connections.request_failed(key, error);
+        let caller = match self.identity() {
+            _ if self.probe.is_some() => return,
+            Some(identity) => RefusedCaller::Mtls { identity, service: self.service.as_ref() },
+            None => RefusedCaller::Plaintext { from: self.from, port: self.application.port() },
+        };
+        if let Some(edge) = caller.edge(&self.context) {
+            self.context.connections.request_failed(edge, error);
         }
     }
 

@@ -1,13 +1,10 @@
 //! What the balancer learns from one attempt: its latency and its outcome.
 
-use sealane_balance::outcome::Outcome;
+use sealane_balance::outcome::{HALF_CLOSE_PERIOD, Outcome};
 use sealane_balance::{Attempt, EjectionChanges};
 use sealane_http::{AttemptFailure, RequestEvent};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::time::{Duration, Instant};
-
-/// A client that half-closes does so right after its request. A FIN that comes later means that it has given up.
-const HALF_CLOSE_PERIOD: Duration = Duration::from_millis(20);
 
 pub(super) struct ObservedAttempt {
     attempt: Attempt,

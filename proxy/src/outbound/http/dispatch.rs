@@ -76,7 +76,7 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
     fn record(&mut self, event: RequestEvent<'_>) {
         if let Some(attempt) = self.attempts.observe(event) {
             self.end_attempt(&attempt);
-            self.recorder.end_attempt(&attempt.record);
+            self.recorder.end_attempt(self.client, &self.selector, &attempt.record);
         }
         if let (RequestEvent::ClientClosed, Some(policy)) = (event, &mut self.selector.policy) {
             policy.on_client_closed();

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use sealane_balance::retry::{RetryDenial, RetryLimits, RetryRules, RetrySchedule};
 use sealane_http::{ProxyError, ProxyErrorKind, RetryCause};
 use sealane_route::duration::RouteDuration;
+use sealane_route::kind::ObjectKind;
 use sealane_route::policy::RetryPolicy;
 use sealane_route::table::{Backend, Retry, Rule};
 use sealane_runtime::monotonic_clock::now_ms;
@@ -165,6 +166,7 @@ fn first_wait(routing: &Arc<PortRouting>, rule: Option<&str>) -> Option<Wait> {
             let details =
                 format!("the circuit breaker of TrafficPolicy {} has too many requests", policy.name);
             ProxyError::new(ProxyErrorKind::ConnectionLimit, &details)
+                .caused_by(ObjectKind::TrafficPolicy.as_str(), &policy.name)
         })
     }))
 }

@@ -4,16 +4,16 @@ use super::HttpClient;
 use super::selector::ServiceSelector;
 use crate::config::snapshot::UpstreamChoice;
 use crate::config::snapshot::UpstreamRoute;
-use crate::telemetry::connection_stats::{ConnectFailure, StatsKey};
+use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::TrafficDirection;
-use crate::telemetry::requests::{EdgeRef, RequestStatus};
+use crate::telemetry::requests::{EdgeRef, PodAttempt, RequestSample, RequestStatus};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_balance::outcome::{AttemptRecord, Outcome};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::{AttemptFailure, ProxyError, ProxyErrorKind, RequestEvent};
 use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub(super) struct OutboundRecorder {
     began: Instant,
@@ -23,10 +23,13 @@ pub(super) struct OutboundRecorder {
     target: Option<usize>,
     /// The status of the last attempt, from its end until it is known that another follows.
     ended: Option<RequestStatus>,
-    /// Whether the client has got the head of an application's response.
-    has_response: bool,
-    /// Whether the proxy answered, and not an application.
-    is_local: bool,
+    retries: u32,
+    /// The time until the current attempt began; zero for the first.
+    time_to_attempt: Duration,
+    /// The time until the client got the head of an application's response.
+    time_to_head: Option<Duration>,
+    /// Whether the request is already counted, because its client gave up.
+    is_counted: bool,
     pub(super) detail: Option<Box<RequestDetail>>,
 }
 
@@ -44,8 +47,10 @@ impl OutboundRecorder {
             rule: None,
             target: None,
             ended: None,
-            has_response: false,
-            is_local: false,
+            retries: 0,
+            time_to_attempt: Duration::ZERO,
+            time_to_head: None,
+            is_counted: false,
             detail: None,
         }
     }
@@ -58,42 +63,95 @@ impl OutboundRecorder {
         event: RequestEvent<'_>,
     ) {
         match event {
+            _ if self.is_counted => {}
+            // The exchange goes on in case the client still reads, which takes minutes if the application hangs.
+            RequestEvent::ClientClosed if selector.is_abandoned && self.time_to_head.is_none() => {
+                self.end(client, selector, &AttemptRecord::default());
+            }
             RequestEvent::Picked => {
                 self.on_retry(selector);
                 self.target = selector.target();
+                if self.retries > 0 {
+                    self.time_to_attempt = self.began.elapsed();
+                }
             }
             RequestEvent::Retried(_) => self.on_retry(selector),
-            RequestEvent::Response(_) => self.has_response = true,
+            RequestEvent::Response(_) => self.time_to_head = Some(self.began.elapsed()),
             RequestEvent::SidecarError(_, error) => {
                 if let Some(detail) = &mut self.detail {
                     detail.reason = error.details().unwrap_or_default();
                 }
             }
             // No response of the proxy follows, because the application's has begun.
-            RequestEvent::Aborted(error) if self.has_response && error.kind() == ProxyErrorKind::Timeout => {
-                self.on_error(client, error, selector.choice_of(self.target));
+            RequestEvent::Aborted(error)
+                if self.time_to_head.is_some() && error.kind() == ProxyErrorKind::Timeout =>
+            {
+                self.on_error(client, selector, error);
             }
             RequestEvent::Failed(AttemptFailure::Unresponsive) => {
                 self.on_unresponsive(client, selector.choice_of(self.target));
             }
-            RequestEvent::LocalResponse { error, .. } => {
-                self.is_local = true;
-                if let Some(error) = error {
-                    self.on_error(client, error, selector.choice_of(self.target));
-                }
-            }
+            RequestEvent::LocalResponse { error: Some(error), .. } => self.on_error(client, selector, error),
             _ => {}
         }
     }
 
     /// Records an attempt that is to be retried.
-    pub(super) fn end_attempt(&mut self, attempt: &AttemptRecord) {
-        self.ended = Some(RequestStatus::of(attempt));
+    pub(super) fn end_attempt(
+        &mut self,
+        client: &HttpClient<'_>,
+        selector: &ServiceSelector<'_>,
+        attempt: &AttemptRecord,
+    ) {
+        let sample = self.sample(attempt);
+        self.ended = Some(sample.status);
+        if client.context.metrics.sinks.counts_requests()
+            && !self.is_counted
+            && let Some(attempt) = self.pod_attempt(selector, sample)
+        {
+            client.metrics.record_retried(&attempt);
+        }
+    }
+
+    fn sample(&self, attempt: &AttemptRecord) -> RequestSample {
+        let (status, duration) = (RequestStatus::of(attempt), self.began.elapsed());
+        RequestSample { status, duration, time_to_head: self.time_to_head, retries: self.retries }
+    }
+
+    /// The current attempt, if its pod has no proxy. The time of earlier attempts is not that pod's.
+    fn pod_attempt<'a>(
+        &self,
+        selector: &'a ServiceSelector<'_>,
+        mut sample: RequestSample,
+    ) -> Option<PodAttempt<'a>> {
+        let address = selector.plaintext_pod()?;
+        sample.duration = sample.duration.saturating_sub(self.time_to_attempt);
+        sample.time_to_head = sample.time_to_head.map(|time| time.saturating_sub(self.time_to_attempt));
+        Some(PodAttempt { backend: selector.service(), address, sample })
+    }
+
+    #[inline]
+    fn labels<'a>(&'a self, client: &'a HttpClient<'_>, selector: &'a ServiceSelector<'_>) -> EdgeRef<'a> {
+        let choice = selector.choice_of(self.target);
+        let dial = choice.and_then(|choice| choice.dial.as_ref().ok());
+        let mtls = dial.and_then(|dial| dial.mtls.as_ref());
+        let is_foreign = choice.is_some_and(|choice| matches!(choice.via, UpstreamRoute::Foreign(..)));
+        let workload = client.delegated.as_ref().map(|delegated| &delegated.workload);
+        EdgeRef {
+            backend: selector.backend.as_ref(),
+            route: self.rule.as_ref().map_or("", |(matcher, at)| &matcher.routes().rules[*at].route),
+            peer_cluster: choice.map(|choice| &choice.cluster),
+            peer_workload: mtls.and_then(|mtls| mtls.peer_name(is_foreign)),
+            workload: workload.map(|own| (own.namespace.as_str(), own.account.as_str())),
+            // A request that tried no endpoint was not sent in plaintext.
+            is_encrypted: dial.is_none() || mtls.is_some(),
+        }
     }
 
     /// Records that the attempt that has ended, if any, is followed by another.
     fn on_retry(&mut self, selector: &ServiceSelector<'_>) {
         let Some(status) = self.ended.take() else { return };
+        self.retries += 1;
         let choice = selector.choice_of(self.target.take());
         if let Some(detail) = &mut self.detail {
             detail.record_retry(status, address(choice));
@@ -101,12 +159,15 @@ impl OutboundRecorder {
     }
 
     /// Records the error with which the proxy ends the request.
-    fn on_error(&mut self, client: &HttpClient<'_>, error: &ProxyError, choice: Option<&UpstreamChoice>) {
-        let (direction, cluster) = (TrafficDirection::Outbound, choice.map(|choice| &choice.cluster));
-        client
-            .context
-            .connections
-            .request_failed(StatsKey { direction, service: &client.service, cluster }, error);
+    fn on_error(&mut self, client: &HttpClient<'_>, selector: &ServiceSelector<'_>, error: &ProxyError) {
+        let edge = client.metrics.edge(self.labels(client, selector));
+        let rule = self
+            .rule
+            .as_ref()
+            .filter(|_| matches!(error.kind(), ProxyErrorKind::Timeout | ProxyErrorKind::InvalidRoute));
+        let of_route =
+            rule.map(|(matcher, _)| error.clone().caused_by(matcher.routes().kind.as_str(), &edge.route));
+        client.context.connections.request_failed(edge, of_route.as_ref().unwrap_or(error));
         if let Some(detail) = &mut self.detail {
             error.details().clone_into(&mut detail.reason);
         }
@@ -130,35 +191,18 @@ impl OutboundRecorder {
         last: &AttemptRecord,
     ) {
         let sinks = &client.context.metrics.sinks;
-        if !sinks.counts_requests() && self.detail.is_none() {
+        if std::mem::replace(&mut self.is_counted, true) || !sinks.counts_requests() && self.detail.is_none()
+        {
             return;
         }
-        let status = RequestStatus::of(last);
-        let (backend, choice) = (selector.backend.as_ref(), selector.choice_of(self.target));
-        let (dial, duration) = (choice.and_then(|choice| choice.dial.as_ref().ok()), self.began.elapsed());
-        let mtls = dial.and_then(|dial| dial.mtls.as_ref());
-        let is_foreign = choice.is_some_and(|choice| matches!(choice.via, UpstreamRoute::Foreign(..)));
-        let workload = client.delegated.as_ref().map(|delegated| &delegated.workload);
-        let labels = EdgeRef {
-            backend,
-            route: self.rule.as_ref().map_or("", |(matcher, at)| &matcher.routes().rules[*at].route),
-            peer_cluster: choice.map(|choice| &choice.cluster),
-            peer_workload: mtls.and_then(|mtls| mtls.peer_name(is_foreign)),
-            workload: workload.map(|own| (own.namespace.as_str(), own.account.as_str())),
-            // A request that tried no endpoint was not sent in plaintext.
-            is_encrypted: dial.is_none() || mtls.is_some(),
-        };
+        let sample = self.sample(last);
         if sinks.counts_requests() {
-            let application =
-                dial.filter(|_| mtls.is_none() && !self.is_local).and_then(|dial| match dial.address.host {
-                    sealane_core::model::endpoint::GatewayHost::Ip(address) => {
-                        Some((address, status.is_pod_failure()))
-                    }
-                    sealane_core::model::endpoint::GatewayHost::Dns(_) => None,
-                });
-            client.metrics.record(&mut None, || labels, (status, duration), application);
+            let labels = self.labels(client, selector);
+            client.metrics.record(&mut None, || labels, &sample, self.pod_attempt(selector, sample));
         }
         if let Some(mut detail) = self.detail.take() {
+            let RequestSample { status, duration, .. } = sample;
+            let (labels, choice) = (self.labels(client, selector), selector.choice_of(self.target));
             if status.outcome == Outcome::BrokenResponse
                 && status.http != last.status
                 && detail.reason.is_empty()

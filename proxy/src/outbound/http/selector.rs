@@ -8,7 +8,7 @@ use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
 use crate::config::snapshot::request_balancer::RequestTarget;
 use crate::config::snapshot::routing::PortRouting;
-use crate::config::snapshot::{OutboundPort, UpstreamChoice};
+use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::outbound::call::{client_draw, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::telemetry::metrics::TrafficDirection;
@@ -26,6 +26,7 @@ use sealane_http::{
 };
 use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use tokio::sync::Semaphore;
@@ -83,6 +84,8 @@ pub(super) struct ServiceSelector<'a> {
     refusal: Option<ProxyError>,
     /// Whether the next attempt is a retry of the route.
     is_retry_due: bool,
+    /// Whether an HTTP/1 client has given up waiting.
+    pub(super) is_abandoned: bool,
 }
 
 impl<'a> ServiceSelector<'a> {
@@ -106,10 +109,12 @@ impl<'a> ServiceSelector<'a> {
             refused_by: Vec::new(),
             refusal: None,
             is_retry_due: false,
+            is_abandoned: false,
         }
     }
 
-    fn service(&self) -> &ServiceKey {
+    /// The service that gets the request.
+    pub(super) fn service(&self) -> &ServiceKey {
         self.backend.as_ref().unwrap_or(&self.client.service)
     }
 
@@ -127,6 +132,15 @@ impl<'a> ServiceSelector<'a> {
     pub(super) fn choice_of(&self, target: Option<usize>) -> Option<&UpstreamChoice> {
         let (port, target) = self.port.as_ref().zip(target)?;
         Some(&port.choices[port.balancer().targets[target].choice])
+    }
+
+    /// The address of the pod that got the last attempt, if it has no proxy that counts its requests.
+    pub(super) fn plaintext_pod(&self) -> Option<IpAddr> {
+        let [_, reached] = self.last_targets()?;
+        match self.port.as_ref()?.choices[reached.choice].via {
+            UpstreamRoute::Plaintext(application) => Some(application.ip()),
+            _ => None,
+        }
     }
 
     /// The target that was picked for the last attempt, and the one that got it. They differ if the connection failed over.
@@ -166,22 +180,7 @@ impl<'a> ServiceSelector<'a> {
         }
         let ejections =
             attempt.end(outcome, self.policy.as_ref().and_then(|policy| policy.consecutive_errors()));
-        let (metrics, service) = (&self.client.context.metrics, self.service());
-        let choice = |pod: usize| &port.choices[port.balancer().targets_of(pod)[0].choice];
-        let count = |pod: usize| {
-            metrics.ejections.inc();
-            metrics.requests.record_ejection(service);
-            choice(pod)
-        };
-        if let Some(choice) = ejections.recovered.map(choice) {
-            tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, "an ejection has ended, because requests succeed again");
-        }
-        if let Some(choice) = ejections.pod.map(count) {
-            tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, ?outcome, "ejected an endpoint after failed requests");
-        }
-        if let Some(choice) = ejections.locality_of.map(count) {
-            tracing::warn!(%service, cluster = %choice.cluster, "ejected a cluster's endpoints, because requests fail there and succeed elsewhere");
-        }
+        super::ejections::record(&self.client.context.metrics, self.service(), port, ejections, outcome);
     }
 
     /// The backend's port in the current configuration; `None` if it is gone.
@@ -366,7 +365,8 @@ impl EndpointSelector for ServiceSelector<'_> {
             RequestEvent::ClientClosed
                 if self.attempt.as_ref().is_some_and(ObservedAttempt::is_abandoned) =>
             {
-                self.end_attempt(Outcome::Cancelled)
+                self.is_abandoned = true;
+                self.end_attempt(Outcome::Cancelled);
             }
             _ => {}
         }

@@ -78,8 +78,8 @@ impl ConnectFailure {
         ConnectFailure::new(reason, message).at(to)
     }
 
-    /// Classifies an error response that a route, a policy or a limit caused. Other errors are the client's fault, or follow a
-    /// failed connection.
+    /// For an older agent: classifies an error response that a route, a policy or a limit caused. Other errors are the client's
+    /// fault, or follow a failed connection.
     pub(crate) fn from_proxy_error(direction: TrafficDirection, error: &ProxyError) -> Option<Self> {
         let reason = match error.kind() {
             ProxyErrorKind::Denied | ProxyErrorKind::AuthorizationUnavailable

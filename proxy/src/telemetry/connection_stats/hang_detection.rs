@@ -2,6 +2,7 @@
 //! nor close after their callers have given up.
 //!
 //! Invariant: callers that are still waiting prove nothing. A long poll or a queue consumer may wait for hours.
+//! An abandoned HTTP request proves nothing either. It counts as cancelled, and its connection is exempt here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

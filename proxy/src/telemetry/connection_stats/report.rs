@@ -1,10 +1,14 @@
 //! Builds the periodic report of connection stats for the agent.
 
 use crate::telemetry::connections::ConnectionLog;
+use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::summary::ProxyStatsReport;
 use sealane_core::time::Millis;
+use sealane_proto::agent::v1::ProxyWelcome;
+use sealane_proto::hello;
 use sealane_trust::tls::TlsIdentity;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -20,18 +24,31 @@ pub(crate) struct StatsReporter {
     reported_expiry: Option<Millis>,
     /// When the unreported stats began.
     counted_since: Instant,
+    /// Whether the last report had ejections. The agent keeps them until the next one.
+    has_ejections: bool,
 }
 
 impl StatsReporter {
     /// Creates a reporter that has reported nothing yet.
     pub(crate) fn new(connections: Arc<ConnectionLog>, identity: TlsIdentity) -> Self {
-        StatsReporter { connections, identity, reported_expiry: None, counted_since: Instant::now() }
+        StatsReporter {
+            connections,
+            identity,
+            reported_expiry: None,
+            counted_since: Instant::now(),
+            has_ejections: false,
+        }
     }
 
     /// Resets the reporter for a new stream to the agent, and discards the stats of a long outage. A quick reconnect loses none.
-    pub(crate) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self, agent: &ProxyWelcome) {
+        let reads_errors = agent
+            .hello
+            .as_ref()
+            .is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_PROXY_ERRORS));
+        self.connections.reports_errors_as_failures.store(!reads_errors, Ordering::Relaxed);
         if self.counted_since.elapsed() > MAX_STATS_AGE {
-            drop((self.connections.take_stats(), self.connections.metrics.requests.edges.take_report()));
+            drop((self.connections.take_stats(), self.connections.metrics.requests.take_report()));
         }
         self.reported_expiry = None;
     }
@@ -44,11 +61,13 @@ impl StatsReporter {
         let is_known = self.reported_expiry.replace(not_after) == Some(not_after);
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let metrics = &self.connections.metrics;
-        let (requests, limit) = (metrics.requests.edges.take_report(), metrics.last_refusal.take_limit());
+        let (requests, limit) = (metrics.requests.take_report(), metrics.last_refusal.take_limit());
         let refusal = metrics.last_refusal.take_refusal();
+        let had_ejections = std::mem::replace(&mut self.has_ejections, !requests.ejections.is_empty());
         let is_empty = failures.is_empty()
             && traffic.is_empty()
-            && requests.edges.is_empty()
+            && requests == RequestSummary::default()
+            && !had_ejections
             && limit.is_empty()
             && refusal.is_empty();
         (!is_known || !is_empty).then_some(ProxyStatsReport {
@@ -68,7 +87,31 @@ mod tests {
     use super::*;
     use crate::telemetry::connection_stats::ConnectFailure;
     use crate::telemetry::metrics::{ConnectionResult, ProxyMetrics, TrafficDirection};
-    use sealane_core::diagnostics::summary::CallFailureReason;
+    use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
+    use sealane_http::{ProxyError, ProxyErrorKind};
+
+    #[tokio::test]
+    async fn only_an_older_agent_gets_an_error_response_as_a_failed_connection() {
+        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+        let identity = crate::tls::tests::identity("east.fed", "ns/shop/sa/cart");
+        let mut reporter = StatsReporter::new(Arc::clone(&connections), identity);
+        let cart = connections
+            .metrics
+            .requests
+            .edges
+            .service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
+        for (feature, failures) in [(hello::FEATURE_REQUESTS, 1), (hello::FEATURE_PROXY_ERRORS, 0)] {
+            let mut agent = hello::hello(None);
+            agent.features.push(feature.to_owned());
+            reporter.reset(&ProxyWelcome { hello: Some(agent), ..ProxyWelcome::default() });
+            connections.request_failed(
+                cart.edge(Default::default()),
+                &ProxyError::new(ProxyErrorKind::NoRoute, "no"),
+            );
+            let report = reporter.take_report().unwrap();
+            assert_eq!((report.failures.len(), report.requests.proxy_errors.len()), (failures, 1));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_reconnect_loses_no_failure() {
@@ -81,7 +124,7 @@ mod tests {
             let connection = connections.begin(TrafficDirection::Gateway, Some(&service), from);
             connection.fail(ConnectionResult::Failed, "no answer", &failure);
             tokio::time::advance(Duration::from_secs(unreported_seconds)).await;
-            reporter.reset();
+            reporter.reset(&ProxyWelcome::default());
             assert_eq!(reporter.take_report().unwrap().failures.len(), reported);
         }
     }

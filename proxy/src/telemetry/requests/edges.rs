@@ -1,8 +1,8 @@
-//! Counts requests by edge. A request takes one lock, and allocates nothing once its edge exists.
+//! Counts requests by edge. A request takes one lock, and allocates nothing once its edge, its pod and its status have an entry.
 
-use super::status::RequestStatus;
+use super::status::RequestSample;
 use sealane_core::diagnostics::requests::{
-    PodRequests, RequestCounts, RequestEdge, RequestSummary, RequestTally, ResponseStatus,
+    LATENCY_BUCKETS_US, PodRequests, RequestCounts, RequestEdge, RequestSummary, RequestTally,
 };
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -15,15 +15,10 @@ use std::time::Duration;
 /// The most edges of a proxy. Beyond them, each service gets one more, with the route [`OVERFLOW_ROUTE`].
 const MAX_EDGES: usize = 1024;
 const OVERFLOW_ROUTE: &str = "overflow";
-/// The most statuses of an edge. Further ones are rounded down to their class, such as 500.
-const MAX_STATUSES: usize = 16;
 /// The most pods of a service in one report.
 const MAX_PODS: usize = 1024;
 /// An edge without requests is removed after this many reports, which is an hour.
 const MAX_IDLE_REPORTS: u32 = 720;
-/// The highest gRPC status code, and the code `UNKNOWN` that higher ones are counted as.
-const MAX_GRPC_STATUS: u8 = 16;
-const GRPC_UNKNOWN: u8 = 2;
 
 /// A namespace and a ServiceAccount.
 type WorkloadRef<'a> = Option<(&'a str, &'a str)>;
@@ -55,45 +50,41 @@ impl<'a> EdgeRef<'a> {
     }
 }
 
-/// The labels `status` and `grpc_status`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct StatusLabels {
-    pub(super) http: u16,
-    pub(super) grpc: Option<u8>,
-}
-
 /// The counts of one edge since it was created.
 #[derive(Debug, Clone)]
 pub(super) struct EdgeSeries {
     pub(super) edge: RequestEdge,
     has_backend: bool,
     pub(super) counts: RequestCounts,
+    pub(super) latency_sum: Duration,
+    /// The histogram of all requests' durations.
+    pub(super) durations: [u64; LATENCY_BUCKETS_US.len() + 1],
     pub(super) duration_sum: Duration,
-    pub(super) statuses: Vec<(StatusLabels, u64)>,
     reported: RequestCounts,
     idle_reports: u32,
 }
 
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
 impl EdgeSeries {
-    fn record(&mut self, status: RequestStatus, duration: Duration) {
-        let grpc = status.grpc.map(|code| if code > MAX_GRPC_STATUS { GRPC_UNKNOWN } else { code });
-        self.counts.record(
-            ResponseStatus { http: status.http, grpc, outcome: status.class() },
-            u64::try_from(duration.as_micros()).ok(),
-        );
-        self.duration_sum += duration;
-        let mut status = StatusLabels { http: status.http, grpc };
-        if self.statuses.len() >= MAX_STATUSES && self.statuses.iter().all(|(other, _)| *other != status) {
-            status = match status.grpc {
-                Some(_) if status.http == 200 => status,
-                _ => StatusLabels { http: status.http / 100 * 100, grpc: None },
-            };
-        }
-        match self.statuses.iter_mut().find(|(other, _)| *other == status) {
-            Some((_, count)) => *count += 1,
-            None => self.statuses.push((status, 1)),
-        }
+    fn record(&mut self, sample: &RequestSample) {
+        let (latency, duration_us) = (sample.latency(), micros(sample.duration));
+        self.counts.record(sample.status.response_status(), latency.map(micros));
+        self.counts.retries += u64::from(sample.retries);
+        self.latency_sum += latency.unwrap_or_default();
+        self.durations[LATENCY_BUCKETS_US.partition_point(|bound| *bound < duration_us)] += 1;
+        self.duration_sum += sample.duration;
     }
+}
+
+/// An attempt at a pod that no later proxy counts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PodAttempt<'a> {
+    pub(crate) backend: &'a ServiceKey,
+    pub(crate) address: IpAddr,
+    pub(crate) sample: RequestSample,
 }
 
 #[derive(Debug, Default)]
@@ -102,8 +93,28 @@ struct ServiceCounts {
     edges: Vec<EdgeSeries>,
     /// Changes whenever edges move.
     generation: u64,
-    /// The requests and errors of each application since the last report.
-    pods: BTreeMap<IpAddr, (u64, u64)>,
+    /// The requests of each pod since the last report.
+    pods: BTreeMap<IpAddr, Box<PodRequests>>,
+}
+
+impl ServiceCounts {
+    fn record_pod(&mut self, attempt: &PodAttempt<'_>) {
+        let PodAttempt { backend, address, sample } = *attempt;
+        if !sample.status.counts_for_pod() || self.pods.len() >= MAX_PODS && !self.pods.contains_key(&address)
+        {
+            return;
+        }
+        let pod = self.pods.entry(address).or_insert_with(|| {
+            let counts = RequestCounts::default();
+            Box::new(PodRequests {
+                service: backend.clone(),
+                pod: address.to_string(),
+                address: None,
+                counts,
+            })
+        });
+        pod.counts.record(sample.status.response_status(), sample.latency().map(micros));
+    }
 }
 
 /// Where an edge was found. A connection whose labels never change keeps it, so that its requests compare no labels.
@@ -113,7 +124,7 @@ pub(crate) struct EdgePosition {
     index: usize,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Ignore poisoning: no update under these locks can be left half done.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -161,36 +172,45 @@ impl ServiceRequests {
             self.edge_count.fetch_add(1, Ordering::Relaxed);
             *generation += 1;
             let (edge, has_backend) = (self.edge(labels), labels.backend.is_some());
-            let (counts, reported, duration_sum, statuses) = Default::default();
+            let (counts, reported, latency_sum, durations, duration_sum) = Default::default();
             edges.insert(
                 at,
-                EdgeSeries { edge, has_backend, counts, duration_sum, statuses, reported, idle_reports: 0 },
+                EdgeSeries {
+                    edge,
+                    has_backend,
+                    counts,
+                    latency_sum,
+                    durations,
+                    duration_sum,
+                    reported,
+                    idle_reports: 0,
+                },
             );
             at
         });
         EdgePosition { generation: *generation, index }
     }
 
-    /// Counts a request that has ended. `position` is from an earlier request with the same labels, or `None`. `application` is
-    /// the pod that got the request and whether it failed, if no later proxy counts that.
+    /// Counts a request that has ended. `position` is from an earlier request with the same labels, or `None`.
     pub(crate) fn record<'a>(
         &self,
         position: &mut Option<EdgePosition>,
         labels: impl FnOnce() -> EdgeRef<'a>,
-        (status, duration): (RequestStatus, Duration),
-        application: Option<(IpAddr, bool)>,
+        sample: &RequestSample,
+        pod: Option<PodAttempt<'_>>,
     ) {
         let counts = &mut *lock(&self.counts);
         position.take_if(|position| position.generation != counts.generation);
         let index = position.get_or_insert_with(|| self.locate(counts, labels())).index;
-        let ServiceCounts { edges, pods, .. } = counts;
-        edges[index].record(status, duration);
-        if let Some((address, has_failed)) =
-            application.filter(|(address, _)| pods.len() < MAX_PODS || pods.contains_key(address))
-        {
-            let (requests, errors) = pods.entry(address).or_default();
-            (*requests, *errors) = (*requests + 1, *errors + u64::from(has_failed));
+        counts.edges[index].record(sample);
+        if let Some(attempt) = &pod {
+            counts.record_pod(attempt);
         }
+    }
+
+    /// Counts an attempt that is retried. It counts only for its pod.
+    pub(crate) fn record_retried(&self, attempt: &PodAttempt<'_>) {
+        lock(&self.counts).record_pod(attempt);
     }
 
     /// Takes the counts since the last report, and removes idle edges.
@@ -206,13 +226,7 @@ impl ServiceRequests {
         });
         *generation += u64::from(edges.len() < before);
         self.edge_count.fetch_sub(before - edges.len(), Ordering::Relaxed);
-        let pod = |(address, (requests, errors)): (IpAddr, _)| PodRequests {
-            service: self.service.clone(),
-            pod: address.to_string(),
-            address: None,
-            counts: RequestCounts { requests, failures: errors, ..RequestCounts::default() },
-        };
-        report.pods = std::mem::take(pods).into_iter().map(pod).collect();
+        report.pods = std::mem::take(pods).into_values().map(|pod| *pod).collect();
         report
     }
 }
@@ -261,14 +275,19 @@ impl EdgeTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::requests::RequestStatus;
     use sealane_balance::outcome::Outcome;
+    use sealane_core::diagnostics::requests::MAX_STATUSES;
 
     fn record(table: &EdgeTable, route: &str, http: u16) {
         let cart = table.service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
         cart.record(
             &mut None,
             || EdgeRef { route, ..EdgeRef::default() },
-            (RequestStatus { http, grpc: None, outcome: Outcome::of_response(http, None) }, Duration::ZERO),
+            &RequestSample {
+                status: RequestStatus { http, grpc: None, outcome: Outcome::of_response(http, None) },
+                ..RequestSample::default()
+            },
             None,
         );
     }
@@ -280,9 +299,9 @@ mod tests {
         (200..1_000).for_each(|status| record(&table, "shop/r0", status));
         let series = table.series();
         assert_eq!(series.len(), MAX_EDGES + 1);
-        assert_eq!(series.iter().map(|series| series.statuses.len()).max(), Some(MAX_STATUSES + 7));
+        assert_eq!(series.iter().map(|series| series.counts.statuses.len()).max(), Some(MAX_STATUSES + 7));
         assert_eq!(
-            series.iter().flat_map(|series| &series.statuses).map(|(_, count)| count).sum::<u64>(),
+            series.iter().flat_map(|series| &series.counts.statuses).map(|(_, count)| count).sum::<u64>(),
             3_800
         );
     }
@@ -293,7 +312,7 @@ mod tests {
         let cart = table.service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
         for report in 0..=MAX_IDLE_REPORTS + 1 {
             let labels = || EdgeRef { route: "shop/z", ..EdgeRef::default() };
-            cart.record(&mut position, labels, Default::default(), None);
+            cart.record(&mut position, labels, &RequestSample::default(), None);
             if report == 0 {
                 record(&table, "shop/a", 200);
             }

@@ -9,6 +9,7 @@ use crate::inbound::http::enforcer::{CallerPolicy, PolicyEnforcer, UpgradeReques
 use futures::future::BoxFuture;
 use sealane_http::{FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestFilter};
 use sealane_route::access::{DenialCause, PolicyMode, RequestDecision};
+use sealane_route::kind::ObjectKind;
 use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
 use std::sync::Arc;
@@ -84,11 +85,13 @@ impl<'d> RequestFilter<InboundDispatch<'d>> for AccessFilter<'_> {
         let (decision, token) = ready!(self.poll_decision(request, is_tunnel, cx));
         self.enforcer.record_decision(&decision);
         if !decision.denied.is_empty() {
-            return Poll::Ready(denial::respond(&decision.denied, context.plan));
+            return Poll::Ready(denial::respond(&decision.denied, request, context.plan));
         }
-        if is_tunnel && self.policy.limiter.is_some() {
+        if is_tunnel && let Some(limiter) = &self.policy.limiter {
             let details = "a port with a rate limit accepts no CONNECT and no malformed Upgrade";
-            return Poll::Ready(FilterAction::reject(ProxyError::new(ProxyErrorKind::Denied, details)));
+            let error = ProxyError::new(ProxyErrorKind::Denied, details)
+                .caused_by(ObjectKind::TrafficPolicy.as_str(), &limiter.limit.policy);
+            return Poll::Ready(FilterAction::reject(error.for_request(request)));
         }
         context.dispatch.authorizer = decision.authorizer;
         let as_upgrade = || UpgradeRequest {

@@ -7,6 +7,7 @@ use crate::authz::ext_authz::request::{CheckPeer, CheckRequest};
 use crate::inbound::http::dispatch::InboundDispatch;
 use crate::inbound::http::enforcer::PolicyEnforcer;
 use crate::inbound::http::protected_headers::ProtectedHeaders;
+use crate::inbound::refusals::ACCESS_POLICY;
 use crate::outbound::http::authorizer::{AuthorizerClient, AuthorizerError};
 use futures::future::{BoxFuture, err};
 use http::StatusCode;
@@ -35,13 +36,19 @@ impl<'a> AuthorizerFilter<'a> {
     }
 
     /// Reports a refusal or a failure, and returns what happens to the request. Audit mode changes nothing.
-    fn apply(&self, call: &AuthorizerCall, result: CheckResult, plan: &mut LazyPlan) -> FilterAction {
+    fn apply(
+        &self,
+        call: &AuthorizerCall,
+        result: CheckResult,
+        request: &impl RouteRequest,
+        plan: &mut LazyPlan,
+    ) -> FilterAction {
         let is_enforced = call.mode == PolicyMode::Enforce;
         let report = |cause| {
             let (denial, outcome) =
                 (call.denial(cause), if is_enforced { AuditOutcome::Refused } else { AuditOutcome::Passed });
             self.enforcer.record_violation(std::slice::from_ref(&denial), outcome);
-            format!("AccessPolicy {denial}: {cause}")
+            denial
         };
         let response = match result {
             Ok(CheckAnswer::Admit(edits)) => {
@@ -54,7 +61,10 @@ impl<'a> AuthorizerFilter<'a> {
                 let asks_for_login = status == StatusCode::UNAUTHORIZED || status.is_redirection();
                 let kind =
                     if asks_for_login { ProxyErrorKind::Unauthenticated } else { ProxyErrorKind::Denied };
-                let error = ProxyError::new(kind, &report(DenialCause::AuthorizerDenied));
+                let denial = report(DenialCause::AuthorizerDenied);
+                let error = ProxyError::new(kind, &format!("AccessPolicy {denial}: {}", denial.cause))
+                    .caused_by(ACCESS_POLICY, &denial.policy)
+                    .for_request(request);
                 LocalResponse::Refusal(Box::new(AuthorizerRefusal { error, status, headers, body }))
             }
             Err(error) => {
@@ -62,10 +72,9 @@ impl<'a> AuthorizerFilter<'a> {
                     AuthorizerError::Check(CheckError::AmbiguousRequest) => ProxyErrorKind::BadRequest,
                     _ => ProxyErrorKind::AuthorizationUnavailable,
                 };
-                LocalResponse::Error(ProxyError::new(
-                    kind,
-                    &format!("{}: {error}", report(DenialCause::AuthorizerFailed)),
-                ))
+                let denial = report(DenialCause::AuthorizerFailed);
+                let details = format!("AccessPolicy {denial}: {}: {error}", denial.cause);
+                LocalResponse::Error(ProxyError::new(kind, &details).caused_by(ACCESS_POLICY, &denial.policy))
             }
         };
         if is_enforced { FilterAction::Respond(response) } else { FilterAction::Continue }
@@ -109,6 +118,6 @@ impl<'d> RequestFilter<InboundDispatch<'d>> for AuthorizerFilter<'_> {
         self.check = None;
         context.dispatch.protected_headers =
             self.protected_headers.take().map(|names| names.for_request(Some(&call.authorizer)));
-        Poll::Ready(self.apply(call, result, context.plan))
+        Poll::Ready(self.apply(call, result, context.request, context.plan))
     }
 }

@@ -1,10 +1,12 @@
 //! The response to a request that an access policy refuses.
 
+use crate::inbound::refusals::ACCESS_POLICY;
 use sealane_http::{FilterAction, HeaderEdit, LazyPlan, ProxyError, ProxyErrorKind};
 use sealane_route::access::{Denial, DenialCause, TokenError};
+use sealane_route::matches::RouteRequest;
 
 /// Responds with the cause of the first denial, and names its policy and its rule. Without denials, the request continues.
-pub(super) fn respond(denials: &[Denial], plan: &mut LazyPlan) -> FilterAction {
+pub(super) fn respond(denials: &[Denial], request: &impl RouteRequest, plan: &mut LazyPlan) -> FilterAction {
     let Some(first) = denials.first() else { return FilterAction::Continue };
     // The challenges are those of RFC 6750.
     let (kind, challenge) = match first.cause {
@@ -33,5 +35,7 @@ pub(super) fn respond(denials: &[Denial], plan: &mut LazyPlan) -> FilterAction {
         }
         cause => format!("AccessPolicy {first}: {cause}"),
     };
-    FilterAction::reject(ProxyError::new(kind, &details))
+    FilterAction::reject(
+        ProxyError::new(kind, &details).caused_by(ACCESS_POLICY, &first.policy).for_request(request),
+    )
 }

@@ -5,6 +5,7 @@ use crate::inbound::http::enforcer::PolicyEnforcer;
 use sealane_http::{
     FilterAction, FilterContext, FilterStage, HeaderEdit, ProxyError, ProxyErrorKind, RequestFilter,
 };
+use sealane_route::kind::ObjectKind;
 use sealane_route::matches::RouteRequest;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,6 +37,9 @@ impl<D> RequestFilter<D> for RateLimitFilter<'_> {
         self.enforcer.context.metrics.rate_limited.inc();
         context.plan.edit().response_edits.push(HeaderEdit::set("Retry-After", RETRY_AFTER_SECONDS));
         let details = format!("rateLimit.{field} of TrafficPolicy {} is exceeded", limiter.limit.policy);
-        Poll::Ready(FilterAction::reject(ProxyError::new(ProxyErrorKind::RateLimited, &details)))
+        let error = ProxyError::new(ProxyErrorKind::RateLimited, &details);
+        Poll::Ready(FilterAction::reject(
+            error.caused_by(ObjectKind::TrafficPolicy.as_str(), &limiter.limit.policy),
+        ))
     }
 }

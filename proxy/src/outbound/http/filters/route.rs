@@ -10,20 +10,19 @@ use crate::outbound::http::mirror::start_mirror;
 use crate::outbound::http::policy::RequestPolicy;
 use crate::outbound::http::selector::RequestBackend;
 use http::StatusCode;
+use sealane_core::name::ServiceKey;
 use sealane_http::{
     FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse, ProxyError,
     ProxyErrorKind, RequestFilter, RequestPlan,
 };
 use sealane_route::filter::{CorsDecision, Filters, HeaderModifier};
+use sealane_route::kind::ObjectKind;
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
-use sealane_route::policy::grpc_code;
+use sealane_route::policy::{GRPC_UNAVAILABLE, grpc_code};
 use sealane_route::table::{ActivePolicy, Backend, Rule};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-
-/// The gRPC status `UNAVAILABLE`.
-const GRPC_UNAVAILABLE: u8 = 14;
 
 pub(super) struct RouteFilter;
 
@@ -46,6 +45,7 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
         selector.policy = decision.policy;
         selector.set_backend(decision.backend, decision.affinity);
         if let Some(response) = decision.response {
+            selector.backend = selector.backend.take().or(decision.missing_backend);
             return Poll::Ready(FilterAction::Respond(response));
         }
         for mirror in decision.mirrors.into_iter().filter_map(|backend| start_mirror(client, backend)) {
@@ -65,6 +65,8 @@ struct RouteDecision {
     rule: Option<usize>,
     /// The rule's backend; `None` if the request goes to the service that was dialled.
     backend: Option<RequestBackend>,
+    /// The rule's backend, if it does not exist.
+    missing_backend: Option<ServiceKey>,
     /// The mirrors that get this request; `None` for one that is invalid.
     mirrors: Vec<Option<RequestBackend>>,
     affinity: RequestAffinity,
@@ -93,8 +95,7 @@ fn decide(
     };
     let matched = match routing.matcher.as_ref().map(|matcher| matcher.find(request)) {
         Some(None) => {
-            let service = &client.service;
-            decision.reject(ProxyErrorKind::NoRoute, &format!("no rule of the routes of {service} matches"));
+            decision.reject(no_route_error(&client.service, routing).for_request(request));
             return decision;
         }
         matched => matched.flatten(),
@@ -108,6 +109,19 @@ fn decide(
         routing.request_policy().into_iter().for_each(|policy| decision.inject_error(policy, rule));
     }
     decision
+}
+
+/// The error for a request that no rule matches. It names the port's route, if there is only one.
+fn no_route_error(service: &ServiceKey, routing: &PortRouting) -> ProxyError {
+    let error =
+        ProxyError::new(ProxyErrorKind::NoRoute, &format!("no rule of the routes of {service} matches"));
+    let Some(routes) = routing.matcher.as_ref().map(|matcher| matcher.routes()) else { return error };
+    match &routes.rules[..] {
+        [first, rest @ ..] if rest.iter().all(|rule| rule.route == first.route) => {
+            error.caused_by(routes.kind.as_str(), &first.route)
+        }
+        _ => error,
+    }
 }
 
 fn header_edits(modifier: &HeaderModifier) -> impl Iterator<Item = HeaderEdit> {
@@ -125,8 +139,8 @@ impl RouteDecision {
         self.response.is_some()
     }
 
-    fn reject(&mut self, kind: ProxyErrorKind, details: &str) {
-        self.response = Some(LocalResponse::Error(ProxyError::new(kind, details)));
+    fn reject(&mut self, error: ProxyError) {
+        self.response = Some(LocalResponse::Error(error));
     }
 
     fn apply_rule(
@@ -155,7 +169,10 @@ impl RouteDecision {
                     RequestBackend::new(backend).map(|backend| RequestBackend { reference, ..backend });
                 self.apply_filters(snapshot, routing, matched, &rule.backends[at].filters, request);
             }
-            Err(error) => self.reject(ProxyErrorKind::InvalidRoute, &error.to_string()),
+            Err(error) => {
+                self.missing_backend = error.missing_service().cloned();
+                self.reject(ProxyError::new(ProxyErrorKind::InvalidRoute, &error.to_string()));
+            }
         }
     }
 
@@ -171,7 +188,8 @@ impl RouteDecision {
         let is_preflight = cors.as_ref().is_some_and(|cors| cors.is_preflight);
         self.plan_response_edits(filters, cors);
         if let Some(error) = &filters.error {
-            return self.reject(ProxyErrorKind::InvalidRoute, &format!("route {}: {error}", rule.route));
+            let details = format!("route {}: {error}", rule.route);
+            return self.reject(ProxyError::new(ProxyErrorKind::InvalidRoute, &details));
         }
         if let Some(modifier) = &filters.request_headers {
             self.plan().request_edits.extend(header_edits(modifier));
@@ -231,7 +249,8 @@ impl RouteDecision {
             let status = StatusCode::from_u16(abort.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
             let grpc_status = abort.grpc_code.as_deref().and_then(grpc_code).unwrap_or(GRPC_UNAVAILABLE);
             let details = format!("TrafficPolicy {} injected this error", policy.name);
-            self.reject(ProxyErrorKind::Injected(status, grpc_status), &details);
+            let error = ProxyError::new(ProxyErrorKind::Injected(status, grpc_status), &details);
+            self.reject(error.caused_by(ObjectKind::TrafficPolicy.as_str(), &policy.name));
         }
     }
 }

@@ -35,16 +35,16 @@ fn policy(mode: PolicyMode, rules: Vec<AccessRule>) -> AccessTable {
 }
 
 /// Allows only GET requests for `path`.
-fn allow(mesh: &mut TestMesh, mode: PolicyMode, path: &str) {
+pub(super) fn allow(mesh: &mut TestMesh, mode: PolicyMode, path: &str) {
     mesh.access = policy(mode, vec![rule(mesh.pods[0].app, &["GET"], path)]);
     mesh.configure();
 }
 
-fn rate_limit(requests_per_second: u32, per_caller: u32) -> Arc<RateLimit> {
+pub(super) fn rate_limit(requests_per_second: u32, per_caller: u32) -> Arc<RateLimit> {
     Arc::new(RateLimit { policy: "shop/limits".to_owned(), requests_per_second, per_caller })
 }
 
-fn set_rate_limit(mesh: &mut TestMesh, limit: Arc<RateLimit>) {
+pub(super) fn set_rate_limit(mesh: &mut TestMesh, limit: Arc<RateLimit>) {
     let pod = &mut mesh.pods[0];
     let own = TargetItem { rate_limit: Some(limit), ..target(&pod.endpoint, None, pod.app) };
     pod.proxy.apply(vec![with_sessions(inbound(vec![own], &["east"]))]);

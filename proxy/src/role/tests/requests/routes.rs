@@ -9,6 +9,7 @@ mod local_responses;
 mod mirrors;
 mod policies;
 mod reachability;
+mod reports;
 mod retries;
 
 use super::*;
