@@ -5,12 +5,13 @@
 
 mod buckets;
 mod faults;
+mod reporting_proxy;
 mod requests;
 mod summary;
 mod undeclared_http;
 mod window;
 
-pub(crate) use requests::ReportingProxy;
+pub(crate) use reporting_proxy::ReportingProxy;
 pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
 

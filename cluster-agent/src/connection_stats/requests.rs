@@ -1,57 +1,55 @@
 //! The proxies' requests of the last minute. Pure.
 
 use super::buckets::{BUCKET_PERIOD_MS, WindowBuckets};
-use sealane_agent_model::index::ClusterIndex;
-use sealane_core::diagnostics::requests::{RequestSummary, RequestTally};
-use sealane_core::name::{PodKey, ServiceKey};
+use sealane_core::diagnostics::requests::{
+    Ejection, MAX_SUMMARY_CAUSES, ProxyErrorCause, RequestSummary, RequestTally,
+};
+use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-
-/// A proxy, as its agent has verified it.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ReportingProxy<'a> {
-    pub(crate) id: u64,
-    /// A sidecar's namespace and ServiceAccount.
-    pub(crate) workload: Option<(&'a str, &'a str)>,
-    /// A sidecar's pod.
-    pub(crate) pod: Option<&'a PodKey>,
-}
-
-impl ReportingProxy<'_> {
-    /// Names the pods, which a proxy knows by address, and a sidecar's workload, which it must not choose.
-    pub(super) fn add_names(&self, requests: &mut RequestSummary, index: &ClusterIndex) {
-        if let Some((namespace, account)) = self.workload {
-            requests.edges.iter_mut().for_each(|(edge, _)| edge.workload = format!("{namespace}/{account}"));
-        }
-        for pod in &mut requests.pods {
-            let Ok(address) = pod.pod.parse::<IpAddr>() else { continue };
-            let at_address = index.pod_at(&pod.service.namespace, address).map(|(key, _)| key);
-            if let Some(key) = at_address.or(self.pod.filter(|_| address.is_loopback())) {
-                pod.pod = key.to_string();
-            }
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct RequestWindow {
     buckets: WindowBuckets<RequestTally>,
+    /// The services that had proxy errors, with the causes.
+    error_causes: WindowBuckets<BTreeSet<(ServiceKey, ProxyErrorCause)>>,
     /// The services of each proxy's last report that had requests.
     services: BTreeMap<u64, BTreeSet<ServiceKey>>,
+    /// The ejections in each proxy's last report. They are a state, so they are not summed over time.
+    ejections: BTreeMap<u64, Vec<Ejection>>,
 }
 
 impl RequestWindow {
-    pub(super) fn record(&mut self, proxy: u64, report: &RequestSummary, now: u64) {
-        if report.edges.is_empty() {
-            return;
+    /// Returns whether a service has proxy errors with a new cause.
+    pub(super) fn record(&mut self, proxy: u64, report: &RequestSummary, now: u64) -> bool {
+        if report.ejections.is_empty() {
+            self.ejections.remove(&proxy);
+        } else {
+            self.ejections.insert(proxy, report.ejections.clone());
         }
-        let services = report.edges.iter().flat_map(|(edge, _)| [&edge.service, &edge.backend]);
-        self.services.insert(proxy, services.cloned().collect());
+        if report.edges.is_empty() && report.pods.is_empty() && report.proxy_errors.is_empty() {
+            return false;
+        }
+        let edges = report
+            .edges
+            .iter()
+            .map(|(edge, _)| edge)
+            .chain(report.proxy_errors.iter().map(|error| &error.edge));
+        self.services.insert(proxy, edges.flat_map(|edge| [&edge.service, &edge.backend]).cloned().collect());
         self.buckets.record(now, |tally| tally.add(report));
+        let mut is_new = false;
+        for error in &report.proxy_errors {
+            let key = (error.edge.service.clone(), error.cause);
+            let is_known = self.error_causes.recent(now).iter().any(|(_, causes)| causes.contains(&key));
+            self.error_causes.record(now, |causes| {
+                is_new |= causes.len() < MAX_SUMMARY_CAUSES && causes.insert(key) && !is_known;
+            });
+        }
+        is_new
     }
 
     pub(super) fn disconnected(&mut self, proxy: u64) {
         self.services.remove(&proxy);
+        self.ejections.remove(&proxy);
     }
 
     pub(super) fn proxies_of(&self, service: &ServiceKey) -> BTreeSet<u64> {
@@ -69,7 +67,46 @@ impl RequestWindow {
         // A report covers the interval before it, and the next one is half an interval away on average.
         let period_ms = (now.saturating_sub(*oldest) + BUCKET_PERIOD_MS / 2).max(BUCKET_PERIOD_MS);
         let mut sum = RequestTally::default();
-        buckets.iter().for_each(|(_, tally)| sum.add(&tally.clone().into_summary(0)));
+        for (_, tally) in buckets {
+            sum.add(&RequestSummary { ejections: Vec::new(), ..tally.clone().into_summary(0) });
+        }
+        let ejections = self.ejections.values().flatten().cloned().collect();
+        sum.add(&RequestSummary { ejections, ..RequestSummary::default() });
         sum.into_summary(period_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_agent_model::catalog::testing::key;
+    use sealane_core::diagnostics::requests::{EjectedTarget, PodRequests};
+
+    #[test]
+    fn ejections_are_those_of_the_last_report_of_each_connected_proxy() {
+        let ejected = |proxies| {
+            vec![Ejection {
+                service: key(),
+                cluster: "west".parse().unwrap(),
+                target: EjectedTarget::Cluster,
+                proxies,
+            }]
+        };
+        let pods = vec![PodRequests {
+            service: key(),
+            pod: String::new(),
+            address: None,
+            counts: Default::default(),
+        }];
+        let report = RequestSummary { pods, ejections: ejected(1), ..RequestSummary::default() };
+        let mut window = RequestWindow::default();
+        for (proxy, now) in [(1, 0), (2, 0), (1, 5_000)] {
+            window.record(proxy, &report, now);
+        }
+        assert_eq!(window.summary(5_000).ejections, ejected(2));
+        window.record(1, &RequestSummary::default(), 10_000);
+        assert_eq!(window.summary(10_000).ejections, ejected(1));
+        window.disconnected(2);
+        assert_eq!(window.summary(10_000).ejections, []);
     }
 }

@@ -79,12 +79,12 @@ impl StatsWindow {
         self.lost.drain(..too_many);
     }
 
-    /// Records a proxy's stats. Returns whether they contain a new failure or limit.
+    /// Records a proxy's stats. Returns whether they contain a new failure, proxy error or limit.
     pub fn record(&mut self, proxy: u64, stats: &ProxyStatsReport, now: u64) -> bool {
         self.reported.insert(proxy, (truncate_text(&stats.version), stats.not_after));
         self.buckets.record(now, |tally| stats.traffic.iter().for_each(|traffic| tally.add(traffic)));
-        self.requests.record(proxy, &stats.requests, now);
-        let mut is_new = self.faults.record_refusals(proxy, stats, now);
+        let mut is_new = self.requests.record(proxy, &stats.requests, now);
+        is_new |= self.faults.record_refusals(proxy, stats, now);
         for failure in &stats.failures {
             is_new |= self.failures.add(failure, now);
         }

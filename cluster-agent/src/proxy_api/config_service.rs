@@ -587,6 +587,7 @@ impl ConfigService {
             hello::FEATURE_LOCAL_CALLS,
             hello::FEATURE_ROUTES,
             hello::FEATURE_REQUESTS,
+            hello::FEATURE_PROXY_ERRORS,
             hello::FEATURE_DENY_RULES,
         ];
         hello.features.extend(features.map(str::to_owned));

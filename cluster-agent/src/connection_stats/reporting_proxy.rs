@@ -1,0 +1,194 @@
+//! Adds to a proxy's report what only the agent knows: the names of pods, workloads, calling services and policies. Pure.
+
+use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_core::diagnostics::requests::{PodRequests, ProxyErrorCause, ProxyErrorCount, RequestSummary};
+use sealane_core::diagnostics::summary::{ConnectionSide, truncate_text};
+use sealane_core::name::{Namespace, PodKey, ServiceKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// Unrelated programs share this ServiceAccount, so it does not say which service calls.
+const DEFAULT_ACCOUNT: &str = "default";
+
+/// A proxy, as its agent has verified it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ReportingProxy<'a> {
+    pub(crate) id: u64,
+    /// A sidecar's namespace and ServiceAccount.
+    pub(crate) workload: Option<(&'a str, &'a str)>,
+    /// A sidecar's pod.
+    pub(crate) pod: Option<&'a PodKey>,
+}
+
+impl ReportingProxy<'_> {
+    /// Names the pods, which a proxy knows by address, and a sidecar's workload and service, which it must not choose.
+    pub(super) fn add_names(&self, requests: &mut RequestSummary, index: &ClusterIndex) {
+        let RequestSummary { edges, pods, proxy_errors, .. } = requests;
+        let called = edges.iter().filter(|(edge, _)| edge.side == ConnectionSide::Called);
+        let called: BTreeSet<ServiceKey> = called.map(|(edge, _)| edge.service.clone()).collect();
+        let mut caller_services = BTreeMap::new();
+        for edge in
+            edges.iter_mut().map(|(edge, _)| edge).chain(proxy_errors.iter_mut().map(|error| &mut error.edge))
+        {
+            if let Some((namespace, account)) = self.workload {
+                edge.workload = format!("{namespace}/{account}");
+            }
+            edge.caller_service = match edge.side {
+                ConnectionSide::Called => None,
+                ConnectionSide::Calling => caller_services
+                    .entry(edge.workload.clone())
+                    .or_insert_with(|| self.caller_service(&edge.workload, &called, index))
+                    .clone(),
+            };
+        }
+        pods.iter_mut().for_each(|pod| self.name_pod(pod, index));
+        proxy_errors.iter_mut().for_each(|error| self.name_plaintext_caller(error, index));
+    }
+
+    /// A service of the calling pod. One that was `called` comes first, because it links a chain of services.
+    fn caller_service(
+        &self,
+        workload: &str,
+        called: &BTreeSet<ServiceKey>,
+        index: &ClusterIndex,
+    ) -> Option<ServiceKey> {
+        let services = match self.pod {
+            Some(pod) => index.services_of(pod),
+            None => services_of_workload(workload, index)?,
+        };
+        services
+            .into_iter()
+            .min_by_key(|service| (!called.contains(service), !index.exports.contains_key(service)))
+    }
+
+    fn name_pod(&self, requests: &mut PodRequests, index: &ClusterIndex) {
+        let Ok(address) = requests.pod.parse::<IpAddr>() else { return };
+        let own = self.pod.and_then(|pod| index.pods.get_key_value(pod));
+        // The own pod comes first, because pods on a host's network share their address. Manifests may have an endpoint
+        // that refers to a pod, and no Pod object.
+        let mut endpoints = index.slices_of(&requests.service).flat_map(|(_, slice)| &slice.endpoints);
+        let named = own
+            .filter(|(_, pod)| pod.ips.contains(&address))
+            .or_else(|| index.pod_at(&requests.service.namespace, address))
+            .map(|(key, _)| key)
+            .or_else(|| Some(&endpoints.find(|endpoint| endpoint.address == address)?.pod.as_ref()?.key));
+        let (key, address) = match (named, own) {
+            (None, Some((key, pod))) if address.is_loopback() => (Some(key), pod.ips.first().copied()),
+            _ => (named, Some(address)),
+        };
+        requests.address = address;
+        if let Some(key) = key {
+            requests.pod = truncate_text(&key.to_string());
+        }
+    }
+
+    /// Replaces a plaintext caller's address with its workload, and names the policy that requires mTLS.
+    fn name_plaintext_caller(&self, error: &mut ProxyErrorCount, index: &ClusterIndex) {
+        if error.edge.side != ConnectionSide::Called || error.edge.is_encrypted {
+            return;
+        }
+        if let Some(owner) =
+            error.edge.peer_workload.parse::<IpAddr>().ok().and_then(|from| index.owners.get(&from))
+        {
+            error.edge.peer_workload = owner.to_string();
+        }
+        if error.cause == ProxyErrorCause::Denied
+            && error.object.is_empty()
+            && let Some((policy, PodMtlsMode::Strict)) =
+                self.pod.and_then(|pod| index.mtls_of(&pod.namespace, index.pods.get(pod)?))
+        {
+            error.object = truncate_text(&format!("AccessPolicy {policy}"));
+        }
+    }
+}
+
+/// The services that all pods of a workload are endpoints of. A gateway knows its callers only by their workload.
+fn services_of_workload(workload: &str, index: &ClusterIndex) -> Option<BTreeSet<ServiceKey>> {
+    let (namespace, account) = workload.split_once('/').filter(|(_, account)| *account != DEFAULT_ACCOUNT)?;
+    let namespace = Namespace::parse(namespace).ok()?;
+    let pods = index.pods.in_namespace(&namespace);
+    pods.filter(|(_, pod)| {
+        !pod.ips.is_empty() && pod.account.as_ref().is_some_and(|own| own.as_str() == account)
+    })
+    .map(|(key, _)| index.services_of(key))
+    .reduce(|common, services| &common & &services)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_agent_model::catalog::testing::{endpoint, key, pod, slice};
+    use sealane_agent_model::index::IndexChange;
+    use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge};
+
+    /// Names a report of the sidecar of `shop/web-0`, or else of a gateway. `shop/web-1` has no Pod object.
+    fn named(mut report: RequestSummary, workload: Option<(&str, &str)>) -> RequestSummary {
+        let mut index = ClusterIndex::default();
+        index.apply(IndexChange::Put(pod(None)));
+        index.apply(IndexChange::Put(slice(vec![
+            endpoint("10.1.0.1", None),
+            endpoint("10.1.0.2", Some("web-1")),
+        ])));
+        let own = PodKey { namespace: key().namespace, name: "web-0".into() };
+        ReportingProxy { id: 1, workload, pod: workload.map(|_| &own) }.add_names(&mut report, &index);
+        report
+    }
+
+    fn edge(side: ConnectionSide, workload: &str) -> RequestEdge {
+        RequestEdge {
+            side,
+            service: key(),
+            backend: key(),
+            route: String::new(),
+            workload: workload.to_owned(),
+            caller_service: "bank/forged".parse().ok(),
+            peer_cluster: None,
+            peer_workload: "10.1.0.1".to_owned(),
+            is_encrypted: false,
+        }
+    }
+
+    #[test]
+    fn caller_service_comes_from_the_pod_or_the_workload_and_never_from_the_proxy() {
+        for (sidecar, workload, expected) in [
+            (Some(("shop", "cart")), "", Some(key())),
+            (None, "shop/cart", Some(key())),
+            (None, "shop/job", None),
+        ] {
+            let edges = vec![(edge(ConnectionSide::Calling, workload), RequestCounts::default())];
+            let report = named(RequestSummary { edges, ..RequestSummary::default() }, sidecar);
+            assert_eq!(report.edges[0].0.caller_service, expected, "{workload}");
+        }
+    }
+
+    #[test]
+    fn pods_get_their_names_and_addresses() {
+        for (reported, name, address) in [
+            ("10.1.0.1", "shop/web-0", "10.1.0.1"),
+            ("127.0.0.1", "shop/web-0", "10.1.0.1"),
+            ("10.1.0.2", "shop/web-1", "10.1.0.2"),
+            ("10.1.0.3", "10.1.0.3", "10.1.0.3"),
+        ] {
+            let pods = |pod: &str, address| {
+                vec![PodRequests {
+                    service: key(),
+                    pod: pod.to_owned(),
+                    address,
+                    counts: RequestCounts::default(),
+                }]
+            };
+            let report = RequestSummary { pods: pods(reported, None), ..RequestSummary::default() };
+            assert_eq!(named(report, Some(("shop", "cart"))).pods, pods(name, address.parse().ok()));
+        }
+    }
+
+    #[test]
+    fn refused_plaintext_caller_is_named_by_its_workload() {
+        let (edge, cause) = (edge(ConnectionSide::Called, ""), ProxyErrorCause::Denied);
+        let (object, message, request) = Default::default();
+        let proxy_errors = vec![ProxyErrorCount { edge, cause, object, message, request, count: 1 }];
+        let report = named(RequestSummary { proxy_errors, ..RequestSummary::default() }, None);
+        assert_eq!(report.proxy_errors[0].edge.peer_workload, "shop/cart");
+    }
+}
