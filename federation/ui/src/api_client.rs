@@ -8,6 +8,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{Extensions, Request, StatusCode};
+use sealane_api::requests::Requests;
 use sealane_api::{ApiError, Clusters, Services, Traffic};
 use sealane_core::text::escape_control;
 use serde::de::DeserializeOwned;
@@ -24,6 +25,8 @@ const RESPONSE_CACHE_TTL: Duration = Duration::from_secs(1);
 const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of services that a page loads. Beyond it, the status API filters them.
 pub(super) const MAX_LISTED_SERVICES: usize = 10_000;
+/// The maximum number of rows that `/requests` returns.
+const MAX_REQUEST_ROWS: usize = 20_000;
 /// The maximum size of an API response used for a page.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
@@ -31,18 +34,19 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 #[derive(Clone)]
 pub(super) struct UiState(Arc<UiStateInner>);
 
+#[derive(Default)]
 struct UiStateInner {
     api: Router,
     clusters: ResponseCache<Clusters>,
     services: ResponseCache<Services>,
     traffic: ResponseCache<Traffic>,
+    requests_by_service: ResponseCache<Requests>,
+    requests_by_cluster: ResponseCache<Requests>,
 }
 
 impl UiState {
     pub(super) fn new(api: Router) -> Self {
-        let (clusters, services, traffic) =
-            (ResponseCache::default(), ResponseCache::default(), ResponseCache::default());
-        UiState(Arc::new(UiStateInner { api, clusters, services, traffic }))
+        UiState(Arc::new(UiStateInner { api, ..UiStateInner::default() }))
     }
 }
 
@@ -109,7 +113,25 @@ impl PageApiClient {
         self.pages.0.services.get(self, &format!("services?limit={MAX_LISTED_SERVICES}")).await
     }
 
-    /// Returns the traffic between clusters, from the cache if it is fresh.
+    /// Returns the requests of each service, from the cache if it is fresh.
+    pub(super) async fn requests_by_service(&self) -> Result<Arc<Requests>, PageError> {
+        self.pages
+            .0
+            .requests_by_service
+            .get(self, &format!("requests?by=service&limit={MAX_REQUEST_ROWS}"))
+            .await
+    }
+
+    /// Returns the requests of each pair of clusters, from the cache if it is fresh.
+    pub(super) async fn requests_by_cluster(&self) -> Result<Arc<Requests>, PageError> {
+        self.pages
+            .0
+            .requests_by_cluster
+            .get(self, &format!("requests?by=cluster&limit={MAX_REQUEST_ROWS}"))
+            .await
+    }
+
+    /// Returns the connections between clusters, from the cache if it is fresh.
     pub(super) async fn traffic(&self) -> Result<Arc<Traffic>, PageError> {
         self.pages.0.traffic.get(self, "traffic").await
     }

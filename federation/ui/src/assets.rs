@@ -10,23 +10,28 @@ use axum::routing::get;
 use std::fmt::Write;
 use std::sync::LazyLock;
 
+const CSS: &str = concat!(include_str!("assets/base.css"), include_str!("assets/figures.css"));
+const JAVASCRIPT: &str =
+    concat!(include_str!("assets/live.js"), include_str!("assets/graph.js"), include_str!("assets/chart.js"));
+const ICON_SVG: &str = include_str!("assets/icon.svg");
+
 pub(super) static STYLESHEET: StaticAsset = StaticAsset {
     path: "/ui/sealane.css",
     content_type: "text/css; charset=utf-8",
-    text: include_str!("sealane.css"),
-    hash: LazyLock::new(|| hash(include_str!("sealane.css"))),
+    text: CSS,
+    hash: LazyLock::new(|| hash(CSS)),
 };
 pub(super) static SCRIPT: StaticAsset = StaticAsset {
     path: "/ui/sealane.js",
     content_type: "text/javascript; charset=utf-8",
-    text: include_str!("sealane.js"),
-    hash: LazyLock::new(|| hash(include_str!("sealane.js"))),
+    text: JAVASCRIPT,
+    hash: LazyLock::new(|| hash(JAVASCRIPT)),
 };
 pub(super) static ICON: StaticAsset = StaticAsset {
     path: "/ui/icon.svg",
     content_type: "image/svg+xml",
-    text: include_str!("icon.svg"),
-    hash: LazyLock::new(|| hash(include_str!("icon.svg"))),
+    text: ICON_SVG,
+    hash: LazyLock::new(|| hash(ICON_SVG)),
 };
 
 /// An embedded static file.

@@ -1,10 +1,13 @@
 //! Formatting helpers and HTML fragments shared by the pages.
 
 use super::api_client::PageError;
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use sealane_core::time::Millis;
 use sealane_trust::clock::{self, humanize_seconds};
 use std::fmt::Write;
+
+/// Stands for a value that does not exist.
+pub(super) const NO_VALUE: &str = "–";
 
 /// A health level, worst first. The UI always shows a label beside its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,75 @@ pub(super) fn status_badge(health: HealthLevel, word: &str) -> Markup {
     html! { span class={ "mark " (health.class()) } { (word) } }
 }
 
+/// Renders a value, as a badge if it needs attention.
+pub(super) fn flagged(health: HealthLevel, value: &str) -> Markup {
+    html! { @if health == HealthLevel::Good { (value) } @else { (status_badge(health, value)) } }
+}
+
+/// Renders a section with its heading.
+pub(super) fn panel(id: &str, title: &str, content: Markup) -> Markup {
+    html! { section aria-labelledby=(id) { h2 id=(id) { (title) } (content) } }
+}
+
+/// Renders a headline figure of a `dl.tiles`.
+pub(super) fn tile(health: HealthLevel, name: &str, value: impl Render, detail: impl Render) -> Markup {
+    html! { div class={ "tile " (health.class()) } { dt { (name) } dd { strong { (value) } small { (detail) } } } }
+}
+
+/// The caption and the column headings of a table. The columns of numbers come last.
+pub(super) struct TableHead<'a> {
+    pub(super) caption: &'a str,
+    pub(super) text: &'a [&'a str],
+    pub(super) numbers: &'a [&'a str],
+}
+
+impl TableHead<'_> {
+    /// Renders the table from the cells of each row, or nothing if there is no row.
+    pub(super) fn with_rows(&self, rows: impl IntoIterator<Item = Markup>) -> Markup {
+        let mut rows = rows.into_iter().peekable();
+        html! {
+            @if rows.peek().is_some() {
+                .wide {
+                    table {
+                        caption { (self.caption) }
+                        thead {
+                            tr {
+                                @for head in self.text { th scope="col" { (head) } }
+                                @for head in self.numbers { th.number scope="col" { (head) } }
+                            }
+                        }
+                        tbody { @for cells in rows { tr { (cells) } } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders a labelled field of a filter form.
+pub(super) fn text_field(label: &str, name: &str, value: Option<&String>, placeholder: &str) -> Markup {
+    html! {
+        label {
+            (label) " "
+            input type="search" name=(name) value=(trimmed_param(value)) placeholder=(placeholder) size=(placeholder.len().max(8)) spellcheck="false";
+        }
+    }
+}
+
+/// Formats a share, where 1 is 100%. It never rounds to 0% or to 100%.
+pub(super) fn percent(share: f64) -> String {
+    match (share * 10_000.0 + 1e-6).floor() {
+        0.0 if share > 0.0 => "<0.01%".to_owned(),
+        hundredths @ 100.0..9_900.0 => format!("{}%", (hundredths / 10.0).round() / 10.0),
+        hundredths => format!("{}%", hundredths / 100.0),
+    }
+}
+
+/// Renders a share from 0 to 1 as a bar and a percentage.
+pub(super) fn share_bar(share: f64) -> Markup {
+    html! { span.number { meter value=(share) aria-hidden="true" {} " " (percent(share)) } }
+}
+
 /// Percent-encodes text for use in a URL.
 pub(super) fn percent_encode(text: &str) -> String {
     let mut url = String::with_capacity(text.len());
@@ -72,13 +144,23 @@ pub(super) fn trimmed_param(text: Option<&String>) -> &str {
 
 /// Returns the URL of a service's page; `service` is NAMESPACE/NAME.
 pub(super) fn service_url(service: &str) -> String {
+    format!("/ui/services/{}", service_path(service))
+}
+
+/// Returns NAMESPACE/NAME as two segments of a URL.
+pub(super) fn service_path(service: &str) -> String {
     let (namespace, name) = service.split_once('/').unwrap_or((service, ""));
-    format!("/ui/services/{}/{}", percent_encode(namespace), percent_encode(name))
+    format!("{}/{}", percent_encode(namespace), percent_encode(name))
 }
 
 /// A link to a cluster's page.
 pub(super) fn cluster(name: &str) -> Markup {
     html! { a href={ "/ui/clusters/" (percent_encode(name)) } { (name) } }
+}
+
+/// " in CLUSTER" with a link, if the cluster is known.
+pub(super) fn in_cluster(name: Option<&str>) -> Markup {
+    html! { @if let Some(name) = name { span.soft { " in " } (cluster(name)) } }
 }
 
 /// A link to a service's page.
@@ -108,13 +190,13 @@ pub(super) fn instant(text: &str, now: Millis) -> Markup {
 
 /// Formats an age in milliseconds as relative time.
 pub(super) fn ago(ms: Option<u64>) -> String {
-    ms.map_or_else(|| "–".to_owned(), |ms| format!("{} ago", humanize_seconds(ms / 1000)))
+    ms.map_or_else(|| NO_VALUE.to_owned(), |ms| format!("{} ago", humanize_seconds(ms / 1000)))
 }
 
 /// Formats a latency in microseconds with a readable unit.
 pub(super) fn format_latency(us: Option<u64>) -> String {
     match us {
-        None => "–".to_owned(),
+        None => NO_VALUE.to_owned(),
         Some(us @ 0..1_000) => format!("{us} µs"),
         Some(us @ 1_000..10_000) => format!("{}.{} ms", us / 1_000, us % 1_000 / 100),
         Some(us @ 10_000..1_000_000) => format!("{} ms", us / 1_000),
@@ -208,6 +290,10 @@ mod tests {
         assert_eq!(
             [999, 1_500, 20_000, 2_340_000].map(|us| format_latency(Some(us))),
             ["999 µs", "1.5 ms", "20 ms", "2.3 s"]
+        );
+        assert_eq!(
+            [0.0, 1e-6, 0.3333, 0.999_999, 1.0].map(percent),
+            ["0%", "<0.01%", "33.3%", "99.99%", "100%"]
         );
         assert_eq!([5, 2_048, 3 << 20, 5 << 30].map(bytes), ["5 B", "2 KiB", "3 MiB", "5 GiB"]);
         assert_eq!((count(1, "cluster"), count(0, "cluster")), ("1 cluster".into(), "0 clusters".into()));

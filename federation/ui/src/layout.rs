@@ -16,21 +16,25 @@ const CSP_VALUE: &str = "default-src 'none'; script-src 'self'; style-src 'self'
 /// The sections of the navigation bar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NavSection {
-    Map,
+    Overview,
     Graph,
     Problems,
     Services,
+    Routes,
+    Clusters,
     Trust,
     History,
     WhatIf,
 }
 
 impl NavSection {
-    const ALL: [(NavSection, &'static str, &'static str); 7] = [
-        (NavSection::Map, "/ui/", "Clusters"),
+    const ALL: [(NavSection, &'static str, &'static str); 9] = [
+        (NavSection::Overview, "/ui/", "Overview"),
         (NavSection::Graph, "/ui/graph", "Graph"),
         (NavSection::Problems, "/ui/problems", "Problems"),
         (NavSection::Services, "/ui/services", "Services"),
+        (NavSection::Routes, "/ui/routes", "Routes and policies"),
+        (NavSection::Clusters, "/ui/clusters", "Clusters"),
         (NavSection::Trust, "/ui/trust", "Trust"),
         (NavSection::History, "/ui/history", "History"),
         (NavSection::WhatIf, "/ui/what-if", "What if"),
@@ -122,7 +126,7 @@ fn freshness_note(freshness: &Freshness) -> Markup {
 pub(super) fn error_page(refusal: &PageError) -> HtmlPage {
     HtmlPage {
         title: "This page cannot be shown".to_owned(),
-        section: NavSection::Map,
+        section: NavSection::Overview,
         freshness: None,
         content: html! { p.note { (refusal.message) } },
     }

@@ -1,12 +1,14 @@
 //! The web UI: HTML pages rendered on the server from status API responses.
 //!
 //! Invariant: the UI is read-only; for a change, a page shows a command to copy. Every view has a URL and works without
-//! JavaScript; one script reloads a page when the state changes. No external resources are loaded. User input stays
+//! JavaScript; scripts add live updates, zoom and a cursor. No external resources are loaded. User input stays
 //! text: control characters in API responses are escaped first, and the templates escape HTML.
 
 mod api_client;
 mod assets;
+mod chart;
 mod components;
+mod health;
 mod layout;
 mod pages;
 pub mod problem_docs;
@@ -33,6 +35,8 @@ pub fn router(authenticator: Authenticator, api: Router) -> Router {
         .route("/ui/problems/{code}", get(pages::problem_help::page))
         .route("/ui/services", get(pages::services::page))
         .route("/ui/services/{namespace}/{name}", get(pages::service::page))
+        .route("/ui/routes", get(pages::config_objects::page))
+        .route("/ui/clusters", get(pages::clusters::page))
         .route("/ui/clusters/{name}", get(pages::cluster::page))
         .route("/ui/trust", get(pages::trust::page))
         .route("/ui/history", get(pages::history::page))

@@ -1,6 +1,9 @@
 //! One module for each page.
 
 pub(crate) mod cluster;
+pub(crate) mod clusters;
+pub(crate) mod config_objects;
+mod connections;
 mod foreign;
 pub(crate) mod graph;
 pub(crate) mod history;

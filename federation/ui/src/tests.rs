@@ -1,13 +1,15 @@
 //! Tests HTML escaping on every page, the map with few and many clusters, and the list of too many services.
 
+mod traffic_pages;
+
 use super::api_client::{MAX_LISTED_SERVICES, parse_response};
-use super::pages::{cluster, graph, history, overview, problems, service, services, trust, what_if};
+use super::pages::{cluster, clusters, history, problems, trust, what_if};
 use super::*;
 use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::http::Uri;
 use maud::Markup;
-use sealane_api::{Clusters, OneCluster, OneService, Problems, Servers, Services, Traffic, Trust};
+use sealane_api::{Clusters, OneCluster, Problems, Servers, Traffic, Trust};
 use sealane_core::time::Millis;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -104,13 +106,13 @@ fn cluster_pages_escape_user_input() {
     let clusters: Clusters = answer(&fresh(json!({"clusters": [cluster], "added": []})));
     let server = json!({"id": 1, "address": evil, "status_address": null, "role": "leader", "voter": true, "matched": null,
         "reachable": null, "last_heard_ms": null, "snapshot": null});
-    let answers = overview::MapPageData {
+    let answers = clusters::ClustersPageData {
         clusters: Arc::new(clusters),
         traffic: Ok(Arc::new(traffic_of(&evil))),
         problems: Ok(problems_of(&evil)),
         servers: Ok(answer::<Servers>(&fresh(json!({"servers": [server]})))),
     };
-    assert_escaped("map", overview::render(&answers, &asked(&json!({})), NOW));
+    assert_escaped("map", clusters::render(&answers, &asked(&json!({}))));
     let one: OneCluster = answer(&fresh(json!({"cluster": cluster})));
     let (problems, traffic) = (Ok(problems_of(&evil)), Ok(traffic_of(&evil)));
     assert_escaped(
@@ -125,41 +127,6 @@ fn cluster_pages_escape_user_input() {
     let trust: Trust = answer(&fresh(json!({"trust_domain": evil, "roots": [root], "servers": [],
         "clusters": [{"cluster": evil, "trust_domain": evil, "sequence": 1, "roots": [root], "agent_not_after": evil}]})));
     assert_escaped("trust", trust::render(&trust, NOW));
-}
-
-#[test]
-fn service_pages_escape_user_input() {
-    let evil = hostile_name();
-    let service = json!({"namespace": evil, "name": evil, "type": evil,
-        "ports": [{"name": evil, "port": 80, "protocol": evil, "app_protocol": null}],
-        "exports": [{"cluster": evil, "valid": false, "reason": evil, "observed": 1, "endpoints": 1, "ready": 0, "changed": evil}],
-        "conflicts": [{"reason": evil, "message": evil}], "importers": [evil]});
-    let services: Services = answer(&fresh(json!({"services": [service]})));
-    assert_escaped("services", services::render(&services, &[], &asked(&json!({}))));
-    let one: OneService = answer(&fresh(json!({"service": service})));
-    let locality = json!({"region": evil, "zone": null});
-    let explanation = json!({"namespace": evil, "name": evil, "from": evil, "imported": false, "not_imported": evil,
-        "exports": [], "conflicts": [], "ready": false, "reach": [evil],
-        "decisions": [{"cluster": evil, "kind": "gateway", "address": evil, "endpoint": null, "locality": locality,
-            "spiffe_id": evil, "outcome": "rejected", "reason": evil, "candidate": null}],
-        "troubles": [{"cluster": evil, "message": evil}]});
-    let stats = json!({"age_ms": 0, "per_second": 1.0, "success_rate": 0.5, "p50_us": 1, "p99_us": 1, "requests": 9,
-        "failures": 9, "errors": 1, "encrypted": false, "federated": true, "service": evil, "route": evil, "backend": evil,
-        "from_cluster": evil, "from_workload": evil, "to_cluster": evil, "cluster": evil, "pod": evil, "object": evil,
-        "summary": evil});
-    let all = fresh(json!({"rows": [stats], "points": [stats], "pods": [stats], "routing_objects": [stats],
-        "unanswered": [], "more": 1, "omitted": 0}));
-    assert_escaped("graph", graph::render(&answer(&all), &problems_of(&evil), &asked(&json!({}))));
-    let answers = service::ServicePageData {
-        requests: Ok((answer(&all), answer(&all))),
-        service: one.service,
-        problems: Ok(problems_of(&evil)),
-        traffic: Ok(traffic_of(&evil)),
-        explanation: Some(Ok(answer(&fresh(explanation)))),
-    };
-    // Use a harmless name for the calling cluster here. That name is typed by the user into an input field, where browsers
-    // ignore control characters, so it is not escaped like the text of API responses.
-    assert_escaped("service", service::render(&answers, "east", NOW));
 }
 
 #[test]
@@ -193,7 +160,7 @@ fn names_cannot_change_link_targets() {
 }
 
 /// Builds page data with the given numbers of clusters and regions. The last cluster is withdrawn.
-fn federation(clusters: usize, regions: usize) -> overview::MapPageData {
+fn federation(clusters: usize, regions: usize) -> clusters::ClustersPageData {
     let one = |n: usize| {
         let to = json!([{"to": "c0000", "verdict": if n == 1 { "down" } else { "up" }, "since": AT, "rtt_us": null}]);
         let standing = if n + 1 == clusters { "withdrawn" } else { "live" };
@@ -201,7 +168,7 @@ fn federation(clusters: usize, regions: usize) -> overview::MapPageData {
         cluster_named(&format!("c{n:04}"), &region, &json!({"standing": standing, "lanes": to}))
     };
     let all: Vec<Value> = (0..clusters).map(one).collect();
-    overview::MapPageData {
+    clusters::ClustersPageData {
         clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
         traffic: Err(refusal()),
         problems: Err(refusal()),
@@ -212,7 +179,7 @@ fn federation(clusters: usize, regions: usize) -> overview::MapPageData {
 #[test]
 fn map_node_count_is_bounded() {
     let drawn = |clusters, regions, filter: Value| {
-        let html = overview::render(&federation(clusters, regions), &asked(&filter), NOW).into_string();
+        let html = clusters::render(&federation(clusters, regions), &asked(&filter)).into_string();
         let worst = html.find("<tbody>").map(|at| &html[at..]).unwrap_or_default();
         let worst =
             worst.split("/ui/clusters/").nth(1).unwrap_or_default().chars().take(5).collect::<String>();
@@ -228,8 +195,8 @@ fn map_node_count_is_bounded() {
 
 #[test]
 fn unavailable_data_is_reported_not_omitted() {
-    let html = overview::render(&federation(3, 1), &asked(&json!({})), NOW).into_string();
-    for what in ["Problems", "Traffic", "Servers"] {
+    let html = clusters::render(&federation(3, 1), &asked(&json!({}))).into_string();
+    for what in ["Problems", "Connections", "Servers"] {
         assert!(html.contains(&format!("{what} cannot be shown: not there")), "{what}: {html}");
     }
 }
@@ -271,6 +238,10 @@ async fn services_page_filters_through_the_api_when_the_list_is_truncated() {
     let problems = fresh(json!({"problems": problems, "unanswered": []}));
     let api = Router::new()
         .route("/api/v1/services", get(truncated_service_list))
+        .route(
+            "/api/v1/requests",
+            get(async || Json(fresh(json!({"rows": [], "unanswered": [], "more": 0, "omitted": 0})))),
+        )
         .route("/api/v1/problems", get(move || std::future::ready(Json(problems.clone()))));
     let ui = router(Arc::new(|_: &Extensions| Some(Extensions::new())), api);
     for (query, expected, is_truncated) in [

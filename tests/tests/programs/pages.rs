@@ -9,13 +9,16 @@ use sealane_demo::steps::{enrollment, steady_traffic};
 use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::third_party::browser::{HeadlessBrowser, chromium};
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
+use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
 /// Every page, with the name of its screenshot.
-const PAGES: [(&str, &str); 10] = [
+const PAGES: [(&str, &str); 12] = [
     ("graph", "/ui/graph"),
-    ("clusters", "/ui/"),
+    ("overview", "/ui/"),
+    ("clusters", "/ui/clusters"),
+    ("routes", "/ui/routes"),
     ("problems", "/ui/problems"),
     ("problem", "/ui/problems/no-endpoints"),
     ("services", "/ui/services"),
@@ -26,9 +29,11 @@ const PAGES: [(&str, &str); 10] = [
     ("what-if", "/ui/what-if?cluster_down=west"),
 ];
 /// The pages that show the problem with west's manifest.
-const PAGES_WITH_PROBLEM: [&str; 3] = ["clusters", "problems", "cluster"];
+const PAGES_WITH_PROBLEM: [&str; 3] = ["overview", "problems", "cluster"];
 /// The window size for screenshots.
 const SCREENSHOT_SIZE: (u32, u32) = (1280, 900);
+/// A phone's window, which every page must fit.
+const NARROW_SIZE: (u32, u32) = (400, 800);
 /// The timeout for an open page to show a change.
 const LIVE_UPDATE_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -50,12 +55,20 @@ const ACCESSIBILITY_CHECK: &str = r#"(() => {
     if (!table.caption?.textContent.trim() || !table.querySelector("th[scope]")) flaws.push(`a table without caption or headings: ${table.innerText}`);
   for (const part of all("section"))
     if (!document.getElementById(part.getAttribute("aria-labelledby"))?.matches("h2")) flaws.push("a section without a heading");
-  for (const field of all("input, select"))
+  for (const field of all("input:not([type=hidden]), select"))
     if (!field.labels.length) flaws.push(`a field without a label: ${field.name}`);
   if (all(".command").length !== all(".copy").length) flaws.push("commands that the script did not find");
   for (const foreign of all("img, iframe, object, embed, main script, main style, [onload], [onerror]")) flaws.push(foreign.outerHTML);
+  if (document.documentElement.scrollWidth > innerWidth) flaws.push("the page is wider than the window");
   return flaws;
 })()"#;
+
+/// Whether the graph is within the window, and every node within the graph.
+const GRAPH_FITS: &str = r#"[...document.querySelectorAll(".node")].every((node) => {
+  const [inner, outer] = [node, node.ownerSVGElement].map((element) => element.getBoundingClientRect());
+  return outer.bottom <= innerHeight && inner.left >= outer.left && inner.right <= outer.right && inner.top >= outer.top && inner.bottom <= outer.bottom;
+})"#;
+const GRAPH: &str = "document.querySelector('.graph > svg')";
 
 #[test]
 fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
@@ -94,6 +107,7 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
             browser.open(&format!("{root}/ui/problems")).await?;
         }
         browser.until(&shows(ESCAPED_FILE_NAME), LIVE_UPDATE_TIMEOUT).await?;
+        browser.set_viewport(NARROW_SIZE, "light").await?;
         for (name, path) in PAGES {
             browser.open(&format!("{root}{path}")).await?;
             if PAGES_WITH_PROBLEM.contains(&name) {
@@ -107,6 +121,8 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         for (path, field) in [
             ("/ui/services?q=", "q"),
             ("/ui/problems?q=", "q"),
+            ("/ui/?q=", "q"),
+            ("/ui/graph?focus=", "focus"),
             ("/ui/what-if?cluster_down=", "cluster_down"),
         ] {
             browser.open(&format!("{root}{path}{MARKUP_INPUT_URL}")).await?;
@@ -115,8 +131,9 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
             ensure!(value == MARKUP_INPUT, "{path}: the field holds {value}");
             is_sound(&mut browser, path).await?;
         }
-        browser.open(&format!("{root}/ui/graph?namespace=shop")).await?;
-        browser.until(&shows("% of split"), WAIT_TIMEOUT).await?;
+        browser.set_viewport(SCREENSHOT_SIZE, "light").await?;
+        graph_fits_zooms_and_searches(&mut browser, root).await?;
+        service_page_explains_the_canary(&mut browser).await?;
         let mut colours = Vec::new();
         for scheme in ["light", "dark"] {
             browser.set_viewport(SCREENSHOT_SIZE, scheme).await?;
@@ -125,6 +142,53 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         ensure!(colours[0] != colours[1], "the pages look the same in the dark: {colours:?}");
         browser.close().await
     });
+}
+
+async fn graph_fits_zooms_and_searches(browser: &mut HeadlessBrowser, root: &str) -> Result<()> {
+    browser.open(&format!("{root}/ui/graph?namespace=shop")).await?;
+    browser.until(&shows("% of split"), WAIT_TIMEOUT).await?;
+    ensure!(browser.evaluate(GRAPH_FITS).await? == true, "the graph does not fit at first");
+    browser.mouse(json!({"type": "mouseWheel", "x": 600, "y": 400, "deltaX": 0, "deltaY": -600})).await?;
+    browser.until(&format!("!{GRAPH_FITS}"), WAIT_TIMEOUT).await?;
+    let view_box = format!("{GRAPH}.getAttribute('viewBox')");
+    let zoomed = browser.evaluate(&view_box).await?;
+    browser.evaluate(&format!("void (window.stale = {GRAPH}).focus()")).await?;
+    browser.until("!window.stale.isConnected", LIVE_UPDATE_TIMEOUT).await?;
+    ensure!(browser.evaluate(&view_box).await? == zoomed, "a refresh resets the zoom");
+    for (kind, x) in [("mousePressed", 600), ("mouseMoved", 700), ("mouseReleased", 700)] {
+        browser.mouse(json!({"type": kind, "x": x, "y": 400, "button": "left", "clickCount": 1})).await?;
+    }
+    ensure!(browser.evaluate(&view_box).await? != zoomed, "a drag does not move the graph");
+    for (keys, fits) in [("0", true), ("++++", false)] {
+        browser.type_text(keys).await?;
+        ensure!(browser.evaluate(GRAPH_FITS).await? == fits, "the keys {keys} have no effect");
+    }
+    browser.evaluate("document.querySelector('[aria-label=\"Fit to window\"]').click()").await?;
+    ensure!(browser.evaluate(GRAPH_FITS).await? == true, "the button does not fit the graph");
+
+    let names = |class| {
+        format!("[...document.querySelectorAll('.node.{class}')].map((node) => node.dataset.names).join()")
+    };
+    browser.type_text("/V2").await?;
+    let found = browser.evaluate(&names("match")).await?;
+    ensure!(found == "shop/search-v2", "the search finds {found}");
+    browser.evaluate(&follow(".match .focus")).await?;
+    browser.until(&format!("{} === 'shop/search,shop/search-v2'", names("service")), WAIT_TIMEOUT).await
+}
+
+/// Goes from the focused graph to the dialled service.
+async fn service_page_explains_the_canary(browser: &mut HeadlessBrowser) -> Result<()> {
+    browser.evaluate(&follow(".node.service a")).await?;
+    for text in ["Status codes", "of shop/search-v2", "HTTPRoute shop/search in west", "Requests per second"]
+    {
+        browser.until(&shows(text), LIVE_UPDATE_TIMEOUT).await?;
+    }
+    is_sound(browser, "the page of shop/search").await
+}
+
+/// A JavaScript expression that clicks a link.
+fn follow(selector: &str) -> String {
+    format!("document.querySelector('{selector}').dispatchEvent(new MouseEvent('click'))")
 }
 
 async fn start_traffic(world: &mut DemoEnvironment) -> Result<Vec<TrafficGenerator>> {
@@ -154,12 +218,12 @@ fn apply_bad_manifest(world: &DemoEnvironment) -> Result<()> {
 
 /// A JavaScript expression that is true if the page contains this text.
 fn shows(text: &str) -> String {
-    format!("document.getElementById('main').textContent.includes({})", serde_json::json!(text))
+    format!("document.getElementById('main').textContent.includes({})", json!(text))
 }
 
 async fn is_sound(browser: &mut HeadlessBrowser, path: &str) -> Result<()> {
     let flaws = browser.evaluate(ACCESSIBILITY_CHECK).await?;
-    ensure!(flaws == serde_json::json!([]), "{path} has flaws: {flaws}");
+    ensure!(flaws == json!([]), "{path} has flaws: {flaws}");
     let complaints = browser.errors();
     ensure!(complaints.is_empty(), "{path}: the browser complains: {complaints:?}");
     Ok(())

@@ -16,7 +16,9 @@ async fn every_page_is_served_to_admins_and_not_to_unauthenticated_clients() {
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart"]).await;
     let pages = [
-        ("/ui/", "cluster"),
+        ("/ui/", "shop/cart"),
+        ("/ui/clusters", "2 clusters"),
+        ("/ui/graph", "No requests"),
         ("/ui/problems", "problem"),
         ("/ui/problems/gateway-unreachable", "Some clusters do not reach another cluster."),
         ("/ui/services", "shop/cart"),

@@ -1,6 +1,6 @@
 //! The page of one cluster: its problems, agent, connectivity and traffic.
 
-use super::{overview, problems};
+use super::{clusters, connections, problems};
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{
     HealthLevel, ago, cluster, comma_separated, command, count, format_latency, instant, percent_encode,
@@ -51,7 +51,7 @@ pub(crate) async fn page(client: PageApiClient, Path(name): Path<String>) -> Res
     let content = render(&ClusterPageData { cluster, foreign, problems, traffic }, clock::now());
     Ok(HtmlPage {
         title: format!("Cluster {name}"),
-        section: NavSection::Map,
+        section: NavSection::Clusters,
         freshness: Some(freshness),
         content,
     })
@@ -62,7 +62,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
     let name = it.name.as_str();
     html! {
         p {
-            (status_badge(overview::standing_health(it.standing), overview::standing_label(it.standing)))
+            (status_badge(clusters::standing_health(it.standing), clusters::standing_label(it.standing)))
             @if let Some(since) = &it.lease.since {
                 @if it.lease.state == LeaseState::Lapsed { " lease expired " } @else { " since " }
                 (instant(since, now))
@@ -72,16 +72,11 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
             h2 #wrong { "Problems" }
             (problems::for_subject(&answers.problems, |problem| problems::is_in(&problem.subject, name), now))
         }
-        (agent(it, now))
-        (connectivity(it, now))
+        .columns { (agent(it, now)) (connectivity(it, now)) }
         @if !answers.foreign.is_empty() { (super::foreign::section(&answers.foreign)) }
         @match &answers.traffic {
-            Ok(found) if found.pairs.is_empty() => { p { "No calls to or from other clusters in the last minute." } }
-            Ok(found) => {
-                @let pairs = sorted(found);
-                (overview::traffic("Calls", &pairs))
-            }
-            Err(refusal) => { (unavailable_note("Traffic", refusal)) }
+            Ok(found) => { (connections::section(&found.pairs)) }
+            Err(refusal) => { (unavailable_note("Connections", refusal)) }
         }
         section aria-labelledby="commands" {
             h2 #commands { "Commands" }
@@ -93,13 +88,6 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
             }
         }
     }
-}
-
-fn sorted(found: &Traffic) -> Vec<&sealane_api::Pair> {
-    let mut pairs: Vec<_> = found.pairs.iter().collect();
-    pairs.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));
-    pairs.truncate(200);
-    pairs
 }
 
 fn agent(it: &Cluster, now: Millis) -> Markup {

@@ -35,7 +35,7 @@ pub(super) async fn page_instead_of(
     }
     Ok(HtmlPage {
         title,
-        section: NavSection::Map,
+        section: NavSection::Clusters,
         freshness: Some(status.freshness),
         content: section(&objects),
     })

@@ -61,7 +61,7 @@ pub(crate) fn render(found: &Result<History, PageError>, params: &HistoryPagePar
     }
 }
 
-fn table(found: &History, now: Millis) -> Markup {
+pub(crate) fn table(found: &History, now: Millis) -> Markup {
     let mut entries: Vec<&HistoryEntry> = found.entries.iter().rev().collect();
     let more = found.more || entries.len() > MAX_ENTRIES;
     entries.truncate(MAX_ENTRIES);

@@ -1,389 +1,108 @@
-//! The start page: the top problems, then every cluster with its lanes (probed paths to other clusters) and traffic, worst
-//! first.
+//! The first page: the problems, beside the requests of the services that fail or are busiest.
 
-pub(crate) mod topology_map;
-
-use super::problems;
+use super::services::row::ServiceRow;
+use super::{problems, requests};
 use crate::api_client::{PageApiClient, PageError};
-use crate::components::{
-    HealthLevel, ago, cluster, count, format_latency, status_badge, trimmed_param, unavailable_note,
-};
+use crate::chart::{TimeRange, Timeline};
+use crate::components::{HealthLevel, TableHead, count, panel, service_path, tile, unavailable_note};
+use crate::health::{RequestTotals, severity_level};
 use crate::layout::{HtmlPage, NavSection};
-use axum::extract::Query;
+use axum::extract::RawQuery;
+use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use sealane_api::{
-    Cluster, Clusters, LaneVerdict, Pair, Problem, Problems, Server, ServerRole, Servers, Standing, Traffic,
-};
+use sealane_api::requests::ServiceRequests;
+use sealane_api::{Cluster, Problems, Severity, Standing};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
-use serde::Deserialize;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use topology_map::ClusterMap;
 
-/// The maximum number of problems on the start page. The problems page lists all.
 const MAX_PROBLEMS_SHOWN: usize = 5;
-/// The maximum number of rows in the tables of failing and busiest lanes (paths between clusters).
-const MAX_LANES_SHOWN: usize = 200;
-
-/// The query parameters of the start page.
-#[derive(Debug, Default, Deserialize)]
-pub(crate) struct MapPageParams {
-    /// Text to search for in cluster names, zones and states.
-    q: Option<String>,
-    /// The region to filter by; `-` selects clusters without a region.
-    region: Option<String>,
-}
-
-/// The API responses that the start page is rendered from.
-pub(crate) struct MapPageData {
-    pub(crate) clusters: Arc<Clusters>,
-    pub(crate) traffic: Result<Arc<Traffic>, PageError>,
-    pub(crate) problems: Result<Problems, PageError>,
-    pub(crate) servers: Result<Servers, PageError>,
-}
+const MAX_SERVICES_SHOWN: usize = 12;
 
 /// Serves `/ui/`.
-pub(crate) async fn page(
-    client: PageApiClient,
-    Query(params): Query<MapPageParams>,
-) -> Result<HtmlPage, PageError> {
-    let (clusters, traffic, problems, servers) = tokio::join!(
+pub(crate) async fn page(client: PageApiClient, RawQuery(query): RawQuery) -> Result<Response, PageError> {
+    // Released links filter the clusters with `/ui/?q=…&region=…`.
+    if let Some(query) = query.filter(|query| !query.is_empty()) {
+        return Ok(Redirect::temporary(&format!("/ui/clusters?{query}")).into_response());
+    }
+    let (clusters, services, by_service, by_cluster, problems) = tokio::try_join!(
         client.clusters(),
-        client.traffic(),
+        client.services(),
+        client.requests_by_service(),
+        client.requests_by_cluster(),
         client.fetch::<Problems>("problems"),
-        client.fetch::<Servers>("servers")
-    );
-    let answers = MapPageData { clusters: clusters?, traffic, problems, servers };
-    let freshness = Some(answers.clusters.freshness.clone());
-    let content = render(&answers, &params, clock::now());
-    Ok(HtmlPage { title: "Clusters".to_owned(), section: NavSection::Map, freshness, content })
-}
-
-/// A cluster with its health, problem count and traffic totals.
-pub(crate) struct ClusterRow<'a> {
-    pub(crate) cluster: &'a Cluster,
-    pub(crate) health: HealthLevel,
-    problems: usize,
-    lanes_down: usize,
-    connections: u64,
-    failures: u64,
-}
-
-impl<'a> ClusterRow<'a> {
-    /// Builds a row for each cluster, worst first.
-    fn all(clusters: &'a Clusters, pairs: &[Pair], problems: Option<&Problems>) -> Vec<Self> {
-        let mut calls: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-        for pair in pairs {
-            let ends: BTreeSet<&str> =
-                [Some(&pair.from), pair.to.as_ref()].into_iter().flatten().map(String::as_str).collect();
-            for end in ends {
-                let (connections, failures) = calls.entry(end).or_default();
-                *connections = connections.saturating_add(pair.connections);
-                *failures = failures.saturating_add(pair.failures);
-            }
-        }
-        let row = |cluster: &'a Cluster| {
-            let all_problems = problems.iter().flat_map(|found| &found.problems);
-            let own: Vec<_> =
-                all_problems.filter(|problem| problems::is_in(&problem.subject, &cluster.name)).collect();
-            // A broken pod or service does not make its cluster a broken one.
-            let level = |problem: &&Problem| match (
-                problem.subject.kind.as_str(),
-                problems::health(problem.severity),
-            ) {
-                ("cluster", level) => level,
-                (_, level) => level.max(HealthLevel::Warning),
-            };
-            let worst = own.iter().map(level).min();
-            let (connections, failures) = calls.get(cluster.name.as_str()).copied().unwrap_or_default();
-            ClusterRow {
-                cluster,
-                health: standing_health(cluster.standing).min(worst.unwrap_or(HealthLevel::Good)),
-                problems: own.len(),
-                lanes_down: cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down).count(),
-                connections,
-                failures,
-            }
-        };
-        let mut rows: Vec<Self> = clusters.clusters.iter().map(row).collect();
-        rows.sort_by_key(|row| (row.health, Reverse(row.problems), Reverse(row.lanes_down)));
-        rows
+    )?;
+    let (rows, now) =
+        (ServiceRow::all(&services.services, &by_service.rows, &problems.problems), clock::now());
+    let mut shown = Vec::new();
+    for row in rows.iter().take(MAX_SERVICES_SHOWN) {
+        let trend = trend(&client, row, now).await;
+        shown.push(html! { (row.name_and_state()) td { (trend) } (requests::cells(row.requests)) });
     }
-
-    /// The cluster's region; empty if it has none.
-    pub(crate) fn region(&self) -> &'a str {
-        self.cluster.locality.region.as_deref().unwrap_or_default()
-    }
-
-    /// Returns a short status summary of the cluster.
-    pub(crate) fn note(&self) -> String {
-        let lanes = match self.lanes_down {
-            0 => String::new(),
-            broken => format!(", {} down", count(broken, "lane")),
-        };
-        format!("{}, {}{lanes}", standing_label(self.cluster.standing), count(self.problems, "problem"))
-    }
-
-    fn matches_filter(&self, text: &str, region: &str) -> bool {
-        let zone = self.cluster.locality.zone.as_deref().unwrap_or_default();
-        let fields = [self.cluster.name.as_str(), self.region(), zone, standing_label(self.cluster.standing)];
-        let is_there =
-            region.is_empty() || region == self.region() || (region == "-" && self.region().is_empty());
-        is_there && fields.iter().any(|field| field.to_lowercase().contains(text))
-    }
-}
-
-/// Returns the label of a cluster's status (standing): joining, live, suspect or withdrawn.
-pub(crate) const fn standing_label(standing: Standing) -> &'static str {
-    match standing {
-        Standing::Joining => "joining",
-        Standing::Live => "live",
-        Standing::Suspect => "suspect",
-        Standing::Withdrawn => "withdrawn",
-    }
-}
-
-/// Returns the health level, and so the colour, of a cluster's status (joining, live, suspect or withdrawn).
-pub(crate) const fn standing_health(standing: Standing) -> HealthLevel {
-    match standing {
-        Standing::Joining => HealthLevel::Notice,
-        Standing::Live => HealthLevel::Good,
-        Standing::Suspect => HealthLevel::Warning,
-        Standing::Withdrawn => HealthLevel::Bad,
-    }
-}
-
-pub(crate) fn render(answers: &MapPageData, params: &MapPageParams, now: Millis) -> Markup {
-    let pairs: &[Pair] = answers.traffic.as_ref().map_or(&[][..], |traffic| &traffic.pairs[..]);
-    let all = ClusterRow::all(&answers.clusters, pairs, answers.problems.as_ref().ok());
-    let regions: BTreeSet<&str> =
-        all.iter().map(ClusterRow::region).filter(|region| !region.is_empty()).collect();
-    let (text, region) =
-        (trimmed_param(params.q.as_ref()).to_lowercase(), trimmed_param(params.region.as_ref()));
-    let total = all.len();
-    let rows: Vec<ClusterRow<'_>> = all.into_iter().filter(|row| row.matches_filter(&text, region)).collect();
-    html! {
-        section aria-labelledby="wrong" {
-            h2 #wrong { "Problems" }
-            (top_problems(&answers.problems, now))
-        }
-        section aria-labelledby="map" {
-            h2 #map { "Map" }
-            (filter(params, &regions))
-            @if total == 0 {
-                p { "No cluster has joined yet. Create a join token: " code.command { "sealane token create --cluster NAME --out NAME.token" } }
-            } @else if rows.is_empty() {
-                p { "No cluster matches. " a href="/ui/" { "Show all " (total) } }
-            } @else {
-                (ClusterMap::of(&rows, pairs).render())
-                (table(&rows, total))
-            }
-        }
-        (lanes(&rows, pairs))
-        @if let Err(refusal) = &answers.traffic { (unavailable_note("Traffic", refusal)) }
-        (servers(&answers.servers))
-    }
-}
-
-fn top_problems(problems: &Result<Problems, PageError>, now: Millis) -> Markup {
-    let found = match problems {
-        Ok(found) => found,
-        Err(refusal) => return unavailable_note("Problems", refusal),
+    let head = TableHead {
+        caption: "HTTP and gRPC requests of the last minute: failing services first, then the busiest",
+        text: &["Service", "State", &format!("Rate, last {}", TimeRange::DEFAULT.name)],
+        numbers: &requests::COLUMNS,
     };
-    let mut worst: Vec<_> = found.problems.iter().collect();
-    worst.sort_by_key(|problem| Reverse(problem.severity));
-    let more = worst.len().saturating_sub(MAX_PROBLEMS_SHOWN);
-    worst.truncate(MAX_PROBLEMS_SHOWN);
+    let traffic = html! {
+        (requests::gaps(&by_service))
+        (head.with_rows(shown))
+        @if rows.is_empty() { p.soft { "No service is exported or has requests yet." } }
+        @else { p { a href="/ui/services" { "All services" } " · " a href="/ui/graph" { "Service graph" } } }
+    };
+    let content = html! {
+        // The rows by service count a routed request twice, so the totals come from the rows by cluster.
+        dl.tiles { (health_tiles(&problems, &rows, &clusters.clusters)) (requests::tiles(&RequestTotals::of(&by_cluster.rows))) }
+        @if clusters.clusters.is_empty() { (super::clusters::join_hint()) }
+        div class=[(!problems.problems.is_empty()).then_some("columns overview")] {
+            (panel("problems", "Problems", top_problems(&problems, now)))
+            (panel("traffic", "Traffic", traffic))
+        }
+    };
+    let freshness = Some(clusters.freshness.clone());
+    Ok(HtmlPage { title: "Overview".to_owned(), section: NavSection::Overview, freshness, content }
+        .into_response())
+}
+
+async fn trend(client: &PageApiClient, row: &ServiceRow<'_>, now: Millis) -> Markup {
+    if row.requests.is_none() {
+        return html! {};
+    }
+    match client.fetch::<ServiceRequests>(&format!("requests/{}", service_path(&row.name))).await {
+        Ok(found) => requests::RATE_CHART.sparkline(&Timeline {
+            points: &found.points,
+            changes: &[],
+            range: TimeRange::DEFAULT,
+            now,
+        }),
+        Err(error) => unavailable_note("The rate", &error),
+    }
+}
+
+fn health_tiles(found: &Problems, services: &[ServiceRow<'_>], clusters: &[Cluster]) -> Markup {
+    let severities = || found.problems.iter().map(|problem| problem.severity);
+    let counts = [Severity::Error, Severity::Warning]
+        .map(|wanted| count(severities().filter(|it| *it == wanted).count(), wanted.as_str()));
+    let healthy = services.iter().filter(|row| row.health.level == HealthLevel::Good).count();
+    let live = clusters.iter().filter(|cluster| cluster.standing == Standing::Live).count();
+    let worst_cluster =
+        clusters.iter().map(|cluster| super::clusters::standing_health(cluster.standing)).min();
+    html! {
+        (tile(severities().max().map_or(HealthLevel::Good, severity_level), "Problems", found.problems.len(),
+            html! { a href="/ui/problems" { (counts.join(", ")) } }))
+        (tile(services.first().map_or(HealthLevel::Good, |row| row.health.level), "Healthy services", format!("{healthy} of {}", services.len()),
+            html! { a href="/ui/services?show=trouble" { (services.len() - healthy) " unhealthy" } }))
+        (tile(worst_cluster.unwrap_or(HealthLevel::Good), "Live clusters", format!("{live} of {}", clusters.len()),
+            html! { a href="/ui/clusters" { "Cluster map" } }))
+    }
+}
+
+fn top_problems(found: &Problems, now: Millis) -> Markup {
+    let worst = Vec::from_iter(found.problems.iter().take(MAX_PROBLEMS_SHOWN));
+    let more = found.problems.len() - worst.len();
     html! {
         (problems::unanswered(&found.unanswered))
-        @if worst.is_empty() { p.well { "Nothing." } }
+        @if worst.is_empty() { p.well { "No problems found." } }
         (problems::list(&worst, now))
         @if more > 0 { p { a href="/ui/problems" { (count(more, "more problem")) } } }
-    }
-}
-
-fn filter(params: &MapPageParams, regions: &BTreeSet<&str>) -> Markup {
-    let region = trimmed_param(params.region.as_ref());
-    html! {
-        form.filter method="get" action="/ui/" role="search" {
-            label { "Name, zone or state " input type="search" name="q" value=(trimmed_param(params.q.as_ref())); }
-            @if !regions.is_empty() {
-                label {
-                    "Region "
-                    select name="region" {
-                        option value="" { "all" }
-                        @for one in regions { option value=(one) selected[*one == region] { (one) } }
-                        option value="-" selected[region == "-"] { "none" }
-                    }
-                }
-            }
-            button { "Filter" }
-        }
-    }
-}
-
-fn table(rows: &[ClusterRow<'_>], total: usize) -> Markup {
-    html! {
-        .wide {
-            table {
-                caption {
-                    (count(rows.len(), "cluster")) @if rows.len() < total { " of " (total) } ", worst first"
-                }
-                thead {
-                    tr {
-                        @for head in ["Cluster", "State", "Problems", "Lanes down", "Region", "Last heartbeat"] {
-                            th scope="col" { (head) }
-                        }
-                        @for head in ["Exports", "Imports", "Calls per minute", "Failed"] { th.number scope="col" { (head) } }
-                    }
-                }
-                tbody { @for row in rows { (cluster_row(row)) } }
-            }
-        }
-    }
-}
-
-fn cluster_row(row: &ClusterRow<'_>) -> Markup {
-    let it = row.cluster;
-    html! {
-        tr {
-            th scope="row" { (cluster(&it.name)) }
-            td { (status_badge(standing_health(it.standing), standing_label(it.standing))) }
-            td { @if row.problems > 0 { (status_badge(row.health, &row.problems.to_string())) } @else { "–" } }
-            td { @if row.lanes_down > 0 { (status_badge(HealthLevel::Bad, &row.lanes_down.to_string())) } @else { "–" } }
-            td { (row.region()) }
-            td { (ago(it.last_heard_ms)) }
-            td.number { (it.exports) }
-            td.number { (it.imports) }
-            td.number { (row.connections) }
-            td.number { (row.failures) }
-        }
-    }
-}
-
-/// Renders the failing lanes and the busiest lanes, which the map draws as lines.
-fn lanes(rows: &[ClusterRow<'_>], pairs: &[Pair]) -> Markup {
-    let down = rows.iter().flat_map(|row| {
-        let broken = row.cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down);
-        broken.map(move |lane| (row.cluster.name.as_str(), lane))
-    });
-    let down: Vec<_> = down.take(MAX_LANES_SHOWN).collect();
-    let visible: BTreeSet<&str> = rows.iter().map(|row| row.cluster.name.as_str()).collect();
-    let is_shown = |pair: &&Pair| {
-        visible.contains(pair.from.as_str())
-            || pair.to.as_ref().is_some_and(|to| visible.contains(to.as_str()))
-    };
-    let mut busy: Vec<&Pair> = pairs.iter().filter(is_shown).collect();
-    busy.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));
-    busy.truncate(MAX_LANES_SHOWN);
-    html! {
-        @if !down.is_empty() {
-            section aria-labelledby="down" {
-                h2 #down { "Lanes down" }
-                table {
-                    caption { "Lanes with failing probes" }
-                    thead { tr { th scope="col" { "From" } th scope="col" { "To" } th scope="col" { "Since" } } }
-                    tbody {
-                        @for (from, lane) in down {
-                            tr { td { (cluster(from)) } td { (cluster(&lane.to)) } td { (lane.since) } }
-                        }
-                    }
-                }
-            }
-        }
-        @if !busy.is_empty() { (traffic("Traffic between clusters", &busy)) }
-    }
-}
-
-/// Renders the traffic between clusters as a table.
-pub(crate) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
-    let by_service = pairs.iter().any(|pair| pair.service.is_some());
-    html! {
-        section aria-labelledby="traffic" {
-            h2 #traffic { (title) }
-            .wide {
-                table {
-                    caption { "Connections in the last minute, as reported by the callers' proxies" }
-                    thead {
-                        tr {
-                            th scope="col" { "From" }
-                            th scope="col" { "To" }
-                            @if by_service { th scope="col" { "Service" } }
-                            @for head in ["Calls", "Failed", "Connect p50", "Connect p99", "Sent", "Received"] {
-                                th.number scope="col" { (head) }
-                            }
-                        }
-                    }
-                    tbody { @for pair in pairs { (traffic_row(pair, by_service)) } }
-                }
-            }
-        }
-    }
-}
-
-fn traffic_row(pair: &Pair, by_service: bool) -> Markup {
-    html! {
-        tr {
-            td { (cluster(&pair.from)) }
-            td { @if let Some(to) = &pair.to { (cluster(to)) } @else { "no endpoint" } }
-            @if by_service {
-                td { @if let Some(service) = &pair.service { (crate::components::service(service)) } @else { "others" } }
-            }
-            td.number { (pair.connections) }
-            td.number {
-                @if pair.failures > 0 { (status_badge(HealthLevel::Bad, &pair.failures.to_string())) } @else { "0" }
-            }
-            td.number { (format_latency(pair.p50_us)) }
-            td.number { (format_latency(pair.p99_us)) }
-            td.number { (crate::components::bytes(pair.sent)) }
-            td.number { (crate::components::bytes(pair.received)) }
-        }
-    }
-}
-
-fn servers(servers: &Result<Servers, PageError>) -> Markup {
-    let servers = match servers {
-        Ok(found) => &found.servers,
-        Err(refusal) => return unavailable_note("Servers", refusal),
-    };
-    html! {
-        section aria-labelledby="servers" {
-            h2 #servers { "Federation servers" }
-            .wide {
-                table {
-                    caption { "Servers, as seen by the responding server" }
-                    thead {
-                        tr { @for head in ["ID", "Role", "Address", "Last seen"] { th scope="col" { (head) } } }
-                    }
-                    tbody { @for server in servers { (server_row(server)) } }
-                }
-            }
-        }
-    }
-}
-
-fn server_row(server: &Server) -> Markup {
-    let role = match server.role {
-        ServerRole::Leader => "leader",
-        ServerRole::Follower => "follower",
-        ServerRole::Candidate => "candidate",
-        ServerRole::Learner => "learner",
-        ServerRole::Unknown => "unknown",
-    };
-    html! {
-        tr {
-            th scope="row" { (server.id) }
-            td { (role) }
-            td { (server.address.as_deref().unwrap_or("–")) }
-            td {
-                @match server.reachable {
-                    Some(false) => { (status_badge(HealthLevel::Bad, "does not answer")) }
-                    Some(true) => { (status_badge(HealthLevel::Good, "answers")) }
-                    None => { (ago(server.last_heard_ms)) }
-                }
-            }
-        }
     }
 }

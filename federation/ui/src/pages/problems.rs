@@ -2,9 +2,10 @@
 
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{
-    HealthLevel, cluster, count, instant, percent_encode, prose, service, status_badge, trimmed_param,
-    unavailable_note,
+    cluster, comma_separated, count, in_cluster, instant, percent_encode, prose, service, status_badge,
+    trimmed_param, unavailable_note,
 };
+use crate::health::severity_level;
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
@@ -13,6 +14,9 @@ use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde::Deserialize;
 use std::cmp::Reverse;
+
+/// The maximum number of affected services that a problem links to.
+const MAX_AFFECTED_SHOWN: usize = 12;
 
 /// The query parameters of the problems page.
 #[derive(Debug, Default, Deserialize)]
@@ -38,8 +42,11 @@ pub(crate) fn render(found: &Problems, params: &ProblemsPageParams, now: Millis)
     let is_match = |problem: &&Problem| {
         let fields = [&problem.message, &problem.affects, &problem.code, &problem.subject.name];
         let cluster = problem.subject.cluster.as_deref().unwrap_or_default();
-        let holds =
-            fields.iter().any(|field| field.to_lowercase().contains(&text)) || cluster.contains(&text);
+        let holds = fields
+            .into_iter()
+            .chain(&problem.affected_services)
+            .any(|field| field.to_lowercase().contains(&text))
+            || cluster.contains(&text);
         holds && (severity.is_empty() || severity == problem.severity.as_str())
     };
     let shown: Vec<&Problem> = found.problems.iter().filter(is_match).collect();
@@ -99,23 +106,31 @@ pub(crate) fn list(problems: &[&Problem], now: Millis) -> Markup {
     let mut sorted = problems.to_vec();
     sorted.sort_by_key(|problem| Reverse(problem.severity));
     html! {
-        @if !sorted.is_empty() { ul.problems { @for problem in sorted { li { (problem_card(problem, now)) } } } }
+        @if !sorted.is_empty() { ul.cards { @for problem in sorted { li { (problem_card(problem, now)) } } } }
     }
 }
 
 fn problem_card(problem: &Problem, now: Millis) -> Markup {
+    let affected = &problem.affected_services;
     html! {
-        article class=(health(problem.severity).class()) {
-            h3 { (status_badge(health(problem.severity), problem.severity.as_str())) " " (problem_subject(&problem.subject)) }
+        article class=(severity_level(problem.severity).class()) {
+            .toolbar {
+                h3 { (status_badge(severity_level(problem.severity), problem.severity.as_str())) " " (problem_subject(&problem.subject)) }
+                a href={ "/ui/problems/" (percent_encode(&problem.code)) } title="What this problem means" { (problem.code) }
+            }
             p { (problem.message) }
             dl {
                 @if !problem.affects.is_empty() { dt { "Affects" } dd { (problem.affects) } }
+                @if !affected.is_empty() {
+                    dt { "Also affected" }
+                    dd {
+                        (comma_separated(affected.iter().take(MAX_AFFECTED_SHOWN).map(|name| service(name))))
+                        @if affected.len() > MAX_AFFECTED_SHOWN { " and " (affected.len() - MAX_AFFECTED_SHOWN) " more" }
+                    }
+                }
+                @if let Some(change) = &problem.last_change { dt { "Last change" } dd { (change.what) div { (instant(&change.at, now)) } } }
                 @if !problem.next_step.is_empty() { dt { "Next step" } dd { (prose(&problem.next_step)) } }
                 @if let Some(since) = &problem.since { dt { "Since" } dd { (instant(since, now)) } }
-                dt { "Code" }
-                dd {
-                    a href={ "/ui/problems/" (percent_encode(&problem.code)) } { (problem.code) }
-                }
             }
         }
     }
@@ -132,7 +147,7 @@ fn problem_subject(it: &ProblemSubject) -> Markup {
 }
 
 /// Renders the subject of a problem or change, with a link to its page.
-pub(crate) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
+pub(crate) fn subject(kind: &str, name: &str, location: Option<&str>) -> Markup {
     html! {
         @match kind {
             "cluster" => { "cluster " (cluster(name)) }
@@ -140,14 +155,6 @@ pub(crate) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
             "federation" => { "the federation" }
             _ => { (kind) " " (name) }
         }
-        @if let Some(place) = place { " in " (cluster(place)) }
-    }
-}
-
-pub(crate) const fn health(severity: Severity) -> HealthLevel {
-    match severity {
-        Severity::Error => HealthLevel::Bad,
-        Severity::Warning => HealthLevel::Warning,
-        Severity::Notice => HealthLevel::Notice,
+        (in_cluster(location))
     }
 }

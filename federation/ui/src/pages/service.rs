@@ -1,39 +1,58 @@
-//! The page of one service: its problems, exporters and callers, and the routing explanation for one calling cluster.
+//! The page of one service, exported or not: its problems, requests, routing, configuration and recent changes.
 
-use super::problems;
-use super::{overview, requests, services};
+mod routing;
+mod traffic;
+
+use super::config_objects::{self, ConfigFilter};
+use super::{connections, history, problems, requests, services};
 use crate::api_client::{PageApiClient, PageError};
+use crate::chart::{TimeRange, Timeline};
 use crate::components::{
-    HealthLevel, cluster, comma_separated, command, percent_encode, prose, query, status_badge,
-    trimmed_param, unavailable_note,
+    HealthLevel, TableHead, cluster, comma_separated, command, panel, percent_encode, query, service_url,
+    status_badge, trimmed_param, unavailable_note,
 };
+use crate::health::{self, RequestTotals, ServiceHealth};
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use sealane_api::requests::{Requests, ServiceRequests};
-use sealane_api::{
-    Decision, DecisionOutcome, Explanation, OneService, Problems, Service, SubjectKind, Traffic,
-};
+use sealane_api::config_objects::ConfigObjects;
+use sealane_api::requests::{RequestPoint, ServiceRequests};
+use sealane_api::{Explanation, History, OneService, Problems, Service, Traffic};
 use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde::Deserialize;
+use std::collections::BTreeSet;
+use traffic::ServiceTraffic;
+
+const MAX_CHANGES_SHOWN: usize = 10;
+/// How far back the page looks for changes.
+const CHANGES_SINCE: &str = "24h";
 
 /// The query parameters of the service page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct ServicePageParams {
-    /// The calling cluster whose routing is explained.
+    /// The calling cluster whose routing is explained. By default, the one whose requests fare worst.
     from: Option<String>,
+    /// The time range of the charts.
+    range: Option<String>,
 }
 
 /// The API responses that the service page is rendered from.
-pub(crate) struct ServicePageData {
-    pub(crate) service: Service,
-    pub(crate) problems: Result<Problems, PageError>,
-    pub(crate) traffic: Result<Traffic, PageError>,
-    pub(crate) requests: Result<(ServiceRequests, Requests), PageError>,
-    pub(crate) explanation: Option<Result<Explanation, PageError>>,
+struct ServicePage {
+    /// NAMESPACE/NAME.
+    name: String,
+    range: TimeRange,
+    from: String,
+    exported: Option<Service>,
+    problems: Result<Problems, PageError>,
+    points: Vec<RequestPoint>,
+    traffic: ServiceTraffic,
+    connections: Result<Traffic, PageError>,
+    objects: Result<ConfigObjects, PageError>,
+    changes: Result<History, PageError>,
+    explanation: Option<Result<Explanation, PageError>>,
 }
 
 /// Serves `/ui/services/{namespace}/{name}`.
@@ -42,103 +61,161 @@ pub(crate) async fn page(
     Path((namespace, name)): Path<(String, String)>,
     Query(params): Query<ServicePageParams>,
 ) -> Result<HtmlPage, PageError> {
-    let (path, title) =
+    let (path, name) =
         (format!("{}/{}", percent_encode(&namespace), percent_encode(&name)), format!("{namespace}/{name}"));
-    let from = trimmed_param(params.from.as_ref());
-    let (one, traffic) =
-        (format!("services/{path}"), format!("traffic{}", query([("service", Some(title.as_str()))])));
-    let why = format!("explain/{path}{}", query([("from", Some(from))]));
-    let explained = async {
-        match from {
-            "" => None,
-            _ => Some(client.fetch::<Explanation>(&why).await),
-        }
-    };
-    let (details, edges) = (
-        format!("requests/{path}"),
-        format!("requests{}", query([("by", Some("edge")), ("service", Some(&title))])),
-    );
-    let (requests, service, problems, traffic, explanation) = tokio::join!(
-        async {
-            tokio::try_join!(client.fetch::<ServiceRequests>(&details), client.fetch::<Requests>(&edges))
-        },
+    let range = time_range(params.range.as_deref())?;
+    let filter = query([("service", Some(name.as_str()))]);
+    let (one, details, pairs) =
+        (format!("services/{path}"), format!("requests/{path}"), format!("traffic{filter}"));
+    let (exported, details, traffic, problems, connections) = tokio::join!(
         client.fetch::<OneService>(&one),
+        client.fetch::<ServiceRequests>(&details),
+        ServiceTraffic::fetch(&client, &name),
         client.fetch::<Problems>("problems"),
-        client.fetch::<Traffic>(&traffic),
-        explained
+        client.fetch::<Traffic>(&pairs),
     );
-    let OneService { freshness, service } = match (service, &requests) {
-        (Err(error), Ok((details, edges)))
-            if error.status == StatusCode::NOT_FOUND
-                && !(details.points.is_empty() && edges.rows.is_empty()) =>
-        {
-            let content = html! {
-                p { "No cluster exports this service. It is called within clusters, or is a ForeignService." }
-                (problems::for_subject(&problems, |it| it.subject.kind == "service" && it.subject.name == title, clock::now()))
-                (requests::of_service(details, &edges.rows))
-            };
-            return Ok(HtmlPage {
-                title,
-                section: NavSection::Services,
-                freshness: Some(details.freshness.clone()),
-                content,
-            });
-        }
-        (Err(error), _) => {
-            return super::foreign::page_instead_of(error, &client, title.clone(), |object| {
-                object.name == title
-            })
-            .await;
-        }
-        (Ok(service), _) => service,
+    let (ServiceRequests { freshness, points, .. }, traffic) = (details?, traffic?);
+    let (exported, not_found) = match exported {
+        Ok(found) => (Some(found.service), None),
+        Err(error) if error.status == StatusCode::NOT_FOUND => (None, Some(error)),
+        Err(error) => return Err(error),
     };
-    let answers = ServicePageData { service, problems, traffic, requests, explanation };
-    let content = render(&answers, from, clock::now());
-    Ok(HtmlPage { title, section: NavSection::Services, freshness: Some(freshness), content })
+    let from = match trimmed_param(params.from.as_ref()) {
+        "" if exported.is_some() => traffic.worst_caller().unwrap_or_default().to_owned(),
+        from => from.to_owned(),
+    };
+    let explain = format!("explain/{path}{}", query([("from", Some(from.as_str()))]));
+    let changes = format!("history{filter}&since={CHANGES_SINCE}&limit={MAX_CHANGES_SHOWN}");
+    let objects = ConfigFilter { service: Some(name.clone()), ..ConfigFilter::default() };
+    let (explanation, changes, objects) = tokio::join!(
+        async { if from.is_empty() { None } else { Some(client.fetch(&explain).await) } },
+        client.fetch(&changes),
+        config_objects::fetch(&client, &objects),
+    );
+    let page = ServicePage {
+        name,
+        range,
+        from,
+        exported,
+        problems,
+        points,
+        traffic,
+        connections,
+        objects,
+        changes,
+        explanation,
+    };
+    if let Some(error) = not_found.filter(|_| !page.is_in_use()) {
+        return super::foreign::page_instead_of(error, &client, page.name.clone(), |object| {
+            object.name == page.name
+        })
+        .await;
+    }
+    let content = page.render(&params, clock::now());
+    Ok(HtmlPage { title: page.name, section: NavSection::Services, freshness: Some(freshness), content })
 }
 
-pub(crate) fn render(answers: &ServicePageData, from: &str, now: Millis) -> Markup {
-    let it = &answers.service;
-    let name = format!("{}/{}", it.namespace, it.name);
-    let known = answers.problems.as_ref().map_or(&[][..], |found| &found.problems);
-    let (health, word) = services::service_health(it, known);
-    // `from` comes from the URL, so only a valid cluster name is put into a suggested command.
-    let caller = if ClusterName::parse(from).is_ok() { from } else { "CLUSTER" };
-    html! {
-        p { (status_badge(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
-        section aria-labelledby="wrong" {
-            h2 #wrong { "Problems" }
-            (problems::for_subject(&answers.problems, |problem| it.is_affected_by(problem), now))
-            @if !it.conflicts.is_empty() {
-                ul { @for conflict in &it.conflicts { li { strong { (conflict.reason) } ": " (conflict.message) } } }
+fn time_range(name: Option<&str>) -> Result<TimeRange, PageError> {
+    let name = name.unwrap_or(TimeRange::DEFAULT.name);
+    TimeRange::ALL.into_iter().find(|range| range.name == name).ok_or_else(|| {
+        let names = TimeRange::ALL.map(|range| range.name).join(", ");
+        PageError::new(StatusCode::BAD_REQUEST, format!("The time range must be one of {names}."))
+    })
+}
+
+impl ServicePage {
+    /// Whether anything but an export names the service.
+    fn is_in_use(&self) -> bool {
+        !(self.points.is_empty() && self.traffic.inbound.rows.is_empty() && self.traffic.outbound.is_empty())
+            || self
+                .objects
+                .as_ref()
+                .is_ok_and(|found| found.objects.iter().any(|it| it.services.contains(&self.name)))
+            || self
+                .problems
+                .as_ref()
+                .is_ok_and(|found| found.problems.iter().any(|it| it.concerns(&self.name)))
+    }
+
+    fn render(&self, params: &ServicePageParams, now: Millis) -> Markup {
+        let (name, exported) = (self.name.as_str(), self.exported.as_ref());
+        let known = self.problems.as_ref().map_or(&[][..], |found| &found.problems);
+        let health = ServiceHealth::of(name, exported, &RequestTotals::of(&self.traffic.total), known);
+        html! {
+            .toolbar {
+                p {
+                    (services::row::state(&health)) " · "
+                    @match exported {
+                        Some(it) => { (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
+                        None => { "No cluster exports this service." }
+                    }
+                }
+                nav.segments aria-label="Related pages" {
+                    a href={ "/ui/graph" (query([("focus", Some(name))])) } { "Show in graph" }
+                    a href={ "/ui/history" (query([("service", Some(name)), ("since", Some(CHANGES_SINCE))])) } { "History" }
+                }
+            }
+            (self.traffic.tiles())
+            (panel("problems", "Problems", problems::for_subject(&self.problems, |it| health::concerns(it, name, exported), now)))
+            (self.charts(params, now))
+            (self.traffic.panels(name))
+            .columns {
+                (panel("routing", "Routing", self.routing()))
+                (panel("objects", "Routes and policies", config_objects::list(&self.objects)))
+            }
+            @match &self.changes {
+                Ok(found) => { (panel("changes", "Recent changes", history::table(found, now))) }
+                Err(error) => { (unavailable_note("Changes", error)) }
+            }
+            .columns {
+                @if let Some(it) = exported { (panel("exports", "Exports", exports(it))) }
+                @match &self.connections {
+                    Ok(found) => { (connections::section(&found.pairs)) }
+                    Err(error) if error.status == StatusCode::NOT_FOUND => {}
+                    Err(error) => { (unavailable_note("Connections", error)) }
+                }
             }
         }
-        @match &answers.requests {
-            Ok((details, edges)) => { (requests::of_service(details, &edges.rows)) }
-            Err(refusal) => { (unavailable_note("Requests", refusal)) }
+    }
+
+    fn charts(&self, params: &ServicePageParams, now: Millis) -> Markup {
+        let changes = self.changes.as_ref().map_or(&[][..], |found| &found.entries);
+        let timeline = Timeline { points: &self.points, changes, range: self.range, now };
+        html! {
+            section aria-labelledby="requests" {
+                .toolbar {
+                    h2 #requests { "Requests " small { "Each point covers one minute. A dotted vertical line marks a change." } }
+                    nav.segments aria-label="Time range" {
+                        @for range in TimeRange::ALL {
+                            a href=(query([("from", params.from.as_deref()), ("range", Some(range.name))]))
+                                aria-current=[(range == self.range).then_some("true")] { (range.name) }
+                        }
+                    }
+                }
+                @if timeline.visible().next().is_none() { p.soft { "No HTTP or gRPC requests are recorded for this time range." } }
+                .charts { @for chart in [requests::RATE_CHART, requests::SUCCESS_CHART, requests::LATENCY_CHART] { (chart.render(&timeline)) } }
+            }
         }
-        (exports(it))
-        @match &answers.traffic {
-            Ok(found) if found.pairs.is_empty() => { p { "No calls in the last minute." } }
-            Ok(found) => { (overview::traffic("Callers", &found.pairs.iter().collect::<Vec<_>>())) }
-            Err(refusal) => { (unavailable_note("Traffic", refusal)) }
-        }
-        section aria-labelledby="why" {
-            h2 #why { "Routing" }
-            (caller_form(it, from))
-            @match &answers.explanation {
+    }
+
+    fn routing(&self) -> Markup {
+        let callers = self.traffic.inbound.rows.iter().filter_map(|row| row.labels.from_cluster.as_ref());
+        let clusters = BTreeSet::from_iter(self.exported.iter().flat_map(|it| &it.importers).chain(callers));
+        // `from` comes from the URL, so only a valid cluster name is put into a suggested command.
+        let caller = if ClusterName::parse(&self.from).is_ok() { &self.from } else { "CLUSTER" };
+        html! {
+            form.filter method="get" action={ (service_url(&self.name)) "#routing" } {
+                label { "Calling cluster " input type="text" name="from" value=(self.from) list="importers" autocomplete="off" spellcheck="false"; }
+                datalist #importers { @for name in clusters { option value=(name) {} } }
+                input type="hidden" name="range" value=(self.range.name);
+                button { "Explain" }
+            }
+            @match &self.explanation {
                 None => {}
-                Some(Ok(explanation)) => { (explained(explanation)) }
-                Some(Err(refusal)) => { (unavailable_note("The explanation", refusal)) }
+                Some(Ok(explanation)) => { (routing::explained(explanation)) }
+                Some(Err(error)) => { (unavailable_note("The explanation", error)) }
             }
-        }
-        section aria-labelledby="commands" {
-            h2 #commands { "Commands" }
-            ul {
-                li { (command(&["sealane", "explain", &name, "--from", caller])) }
-                li { (command(&["sealane", "check", &name, "--from", caller])) " makes a test call" }
-            }
-            p { a href={ "/ui/history" (query([("service", Some(name.as_str()))])) } { "History" } }
+            @for verb in ["explain", "check"] { p { (command(&["sealane", verb, &self.name, "--from", caller])) } }
         }
     }
 }
@@ -153,136 +230,30 @@ fn ports(it: &Service) -> String {
 }
 
 fn exports(it: &Service) -> Markup {
-    html! {
-        section aria-labelledby="exports" {
-            h2 #exports { "Exports" }
-            .wide {
-                table {
-                    caption { "Exporting clusters, oldest export first" }
-                    thead {
-                        tr {
-                            th scope="col" { "Cluster" }
-                            th scope="col" { "State" }
-                            th.number scope="col" { "Ready" }
-                            th.number scope="col" { "Endpoints" }
-                            th scope="col" { "Changed at revision" }
-                        }
-                    }
-                    tbody {
-                        @for export in &it.exports {
-                            tr {
-                                th scope="row" { (cluster(&export.cluster)) }
-                                td {
-                                    @match (export.valid, export.ready) {
-                                        (false, _) => { (status_badge(HealthLevel::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
-                                        (true, 0) => { (status_badge(HealthLevel::Bad, "no endpoint is ready")) }
-                                        (true, _) => { "ready endpoints" }
-                                    }
-                                }
-                                td.number { (export.ready) }
-                                td.number { (export.endpoints) }
-                                td { (export.changed) }
-                            }
-                        }
-                    }
-                }
-            }
-            p {
-                "Imported by: "
-                @if it.importers.is_empty() { "no cluster" }
-                (comma_separated(it.importers.iter().map(|importer| cluster(importer))))
-            }
-        }
-    }
-}
-
-fn caller_form(it: &Service, from: &str) -> Markup {
-    let name = format!("/ui/services/{}/{}", percent_encode(&it.namespace), percent_encode(&it.name));
-    html! {
-        form.filter method="get" action=(name) {
-            label {
-                "Calling cluster "
-                input type="text" name="from" value=(from) list="importers" autocomplete="off" spellcheck="false";
-            }
-            datalist #importers { @for importer in &it.importers { option value=(importer) {} } }
-            button { "Explain" }
-        }
-    }
-}
-
-fn explained(it: &Explanation) -> Markup {
-    html! {
-        @if let Some(why) = &it.not_imported { p { (status_badge(HealthLevel::Bad, "not imported")) " " (why) } }
-        @match it.ready {
-            Some(true) if it.causes.is_empty() => { p { (status_badge(HealthLevel::Good, "reached")) " Clients of " (cluster(&it.from)) " can connect." } }
-            Some(true) if it.has_unaffected_endpoint() => { p { (status_badge(HealthLevel::Warning, "partly reachable")) " Some calls from " (cluster(&it.from)) " may fail." } }
-            Some(true) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " Calls from " (cluster(&it.from)) " fail." } }
-            Some(false) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
-            None => {}
-        }
-        @for cause in &it.causes {
-            p { "Calls to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (cause.message) }
-            p { "Next step: " (prose(&cause.next_step)) }
-        }
-        @let messages = it.troubles.iter().chain(&it.access).map(|m| format!("{}: {}", m.cluster, m.message));
-        @let sentences: Vec<String> = it.reach.iter().cloned().chain(messages).collect();
-        @if !sentences.is_empty() { ul { @for sentence in &sentences { li { (sentence) } } } }
-        .wide {
-            table {
-                caption { "Every endpoint and gateway, used or not" }
-                thead {
-                    tr { @for head in ["Cluster", "Target", "Outcome", "Reason"] { th scope="col" { (head) } } }
-                }
-                tbody { @for decision in &it.decisions { (decision_row(decision)) } }
-            }
-        }
-    }
-}
-
-fn decision_row(it: &Decision) -> Markup {
-    let (health, word) = match (it.outcome, it.unreached) {
-        (DecisionOutcome::Rejected, _) => (HealthLevel::Notice, "not used"),
-        (_, true) => (HealthLevel::Bad, "unreachable"),
-        (DecisionOutcome::Chosen, _) => (HealthLevel::Good, "used"),
-        (DecisionOutcome::BehindGateway, _) => (HealthLevel::Good, "behind its gateway"),
+    let head = TableHead {
+        caption: "Exporting clusters, oldest export first",
+        text: &["Cluster", "State"],
+        numbers: &["Ready endpoints", "Changed at revision"],
     };
-    let kind = match it.kind {
-        SubjectKind::Endpoint => "endpoint",
-        SubjectKind::Gateway => "gateway",
-    };
-    html! {
-        tr {
-            td { (cluster(&it.cluster)) }
-            td { (kind) " " (it.address) }
-            td { (status_badge(health, word)) }
-            td { (it.reason) }
+    let rows = it.exports.iter().map(|export| html! {
+        th scope="row" { (cluster(&export.cluster)) }
+        td {
+            @match (export.valid, export.ready) {
+                (false, _) => { (status_badge(HealthLevel::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
+                (true, 0) => { (status_badge(HealthLevel::Bad, "no endpoint is ready")) }
+                (true, _) => { (status_badge(HealthLevel::Good, "ready")) }
+            }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{Value, json};
-
-    #[test]
-    fn cause_and_next_step_replace_the_can_connect_note() {
-        let render_with = |causes: &[&Value], serving: &str| {
-            let explanation = json!({
-                "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "cart", "from": "east",
-                "imported": true, "not_imported": null, "exports": [], "conflicts": [], "ready": true, "causes": causes,
-                "decisions": [{
-                    "cluster": serving, "kind": "endpoint", "address": "10.0.0.1",
-                    "locality": {"region": null, "zone": null}, "outcome": "chosen", "reason": "",
-                }],
-            });
-            let page = explained(&serde_json::from_value(explanation).unwrap()).into_string();
-            [" can connect.", " may fail.", "</a> fail.", "wrong pod: a &lt;b&gt;", "Next step: do it"]
-                .map(|part| page.contains(part))
-        };
-        let cause = json!({"cluster": "west", "code": "pod-addresses-overlap", "message": "a <b>", "next_step": "do it"});
-        assert_eq!(render_with(&[], "west"), [true, false, false, false, false]);
-        assert_eq!(render_with(&[&cause], "north"), [false, true, false, true, true]);
-        assert_eq!(render_with(&[&cause], "west"), [false, false, true, true, true]);
+        td.number { (export.ready) " of " (export.endpoints) }
+        td.number { (export.changed) }
+    });
+    html! {
+        @for conflict in &it.conflicts { p.note { strong { (conflict.reason) } ": " (conflict.message) } }
+        (head.with_rows(rows))
+        p {
+            "Imported by: "
+            @if it.importers.is_empty() { "no cluster" }
+            (comma_separated(it.importers.iter().map(|importer| cluster(importer))))
+        }
     }
 }

@@ -1,12 +1,15 @@
-//! The services page: all services, unhealthy ones first.
+//! The services page: every service that is exported or has requests, unhealthy ones first.
 
+pub(crate) mod row;
+
+use super::requests;
 use crate::api_client::{MAX_LISTED_SERVICES, PageApiClient, PageError};
-use crate::components::{
-    HealthLevel, cluster, comma_separated, count, query, service, status_badge, trimmed_param,
-};
+use crate::components::{HealthLevel, NO_VALUE, cluster, comma_separated, count, query, trimmed_param};
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
+use row::ServiceRow;
+use sealane_api::requests::{RequestRow, RequestStats};
 use sealane_api::{Problem, Problems, Service, Services};
 use serde::Deserialize;
 use std::sync::Arc;
@@ -16,13 +19,39 @@ const PER_PAGE: usize = 200;
 /// The maximum number of exporting clusters named in a row.
 const MAX_EXPORTERS_SHOWN: usize = 5;
 
+/// The `sort` parameter and the sort key of each of [`requests::COLUMNS`]. The highest key comes first.
+const SORT_ORDERS: [SortOrder; 5] = [
+    SortOrder { name: "rate", direction: "descending", key: |it| Some(it.per_second) },
+    SortOrder { name: "success", direction: "ascending", key: |it| Some(-it.success()?) },
+    SortOrder { name: "refused", direction: "descending", key: |it| Some(it.refused_rate) },
+    SortOrder { name: "p50", direction: "descending", key: |it| Some(it.p50_us as f64) },
+    SortOrder { name: "p99", direction: "descending", key: |it| Some(it.p99_us as f64) },
+];
+
+struct SortOrder {
+    name: &'static str,
+    /// The value of `aria-sort`.
+    direction: &'static str,
+    key: fn(&RequestStats) -> Option<f64>,
+}
+
 /// The query parameters of the services page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct ServicesPageParams {
     q: Option<String>,
     /// The value `trouble` limits the list to unhealthy services.
     show: Option<String>,
+    sort: Option<String>,
     page: Option<String>,
+}
+
+impl ServicesPageParams {
+    fn url(&self, sort: Option<&str>, page: Option<&str>) -> String {
+        format!(
+            "/ui/services{}",
+            query([("q", self.q.as_deref()), ("show", self.show.as_deref()), ("sort", sort), ("page", page)])
+        )
+    }
 }
 
 /// Serves `/ui/services`.
@@ -30,13 +59,29 @@ pub(crate) async fn page(
     client: PageApiClient,
     Query(params): Query<ServicesPageParams>,
 ) -> Result<HtmlPage, PageError> {
-    let (first, problems) = tokio::try_join!(client.services(), client.fetch::<Problems>("problems"))?;
+    let (first, requests, problems) = tokio::try_join!(
+        client.services(),
+        client.requests_by_service(),
+        client.fetch::<Problems>("problems")
+    )?;
+    let is_complete = first.next.is_none();
     let services = match first.next {
         Some(_) => filtered(&client, &params, &problems.problems).await?.unwrap_or(first),
         None => first,
     };
-    let (freshness, content) =
-        (Some(services.freshness.clone()), render(&services, &problems.problems, &params));
+    let mut rows = ServiceRow::all(&services.services, &requests.rows, &problems.problems);
+    if let Some(order) = SORT_ORDERS.iter().find(|order| params.sort.as_deref() == Some(order.name)) {
+        let key = |row: Option<&RequestRow>| row.and_then(|it| (order.key)(&it.stats)).unwrap_or(f64::MIN);
+        rows.sort_by(|one, other| key(other.requests).total_cmp(&key(one.requests)));
+    }
+    let content = html! {
+        (requests::gaps(&requests))
+        @if services.next.is_some() {
+            p.note { "Only the first " (MAX_LISTED_SERVICES) " exported services are listed. Use the filter to find the others." }
+        }
+        (render(&rows, &params, if is_complete { "not exported" } else { NO_VALUE }))
+    };
+    let freshness = Some(services.freshness.clone());
     Ok(HtmlPage { title: "Services".to_owned(), section: NavSection::Services, freshness, content })
 }
 
@@ -75,97 +120,74 @@ async fn filtered(
     Ok(Some(Arc::new(found)))
 }
 
-/// Returns a service's health level and status label. A problem's code is the label, unless the exports are as bad.
-pub(crate) fn service_health<'a>(service: &Service, problems: &'a [Problem]) -> (HealthLevel, &'a str) {
-    let of_exports = export_health(service);
-    let problem = service
-        .worst_problem(problems)
-        .map(|problem| (super::problems::health(problem.severity), problem.code.as_str()));
-    problem.filter(|(level, _)| *level < of_exports.0).unwrap_or(of_exports)
-}
-
-fn export_health(service: &Service) -> (HealthLevel, &'static str) {
-    let valid = || service.exports.iter().filter(|export| export.valid);
-    match () {
-        () if valid().next().is_none() => (HealthLevel::Bad, "no valid export"),
-        () if valid().all(|export| export.ready == 0) => (HealthLevel::Bad, "no ready endpoint"),
-        () if !service.conflicts.is_empty() => (HealthLevel::Warning, "exports disagree"),
-        () if service.exports.iter().any(|export| !export.valid) => {
-            (HealthLevel::Warning, "an export is invalid")
-        }
-        () => (HealthLevel::Good, "serves"),
-    }
-}
-
-pub(crate) fn render(services: &Services, problems: &[Problem], params: &ServicesPageParams) -> Markup {
+/// `no_exports` is the text for a service whose exports are not in the list.
+fn render(rows: &[ServiceRow<'_>], params: &ServicesPageParams, no_exports: &str) -> Markup {
     let text = trimmed_param(params.q.as_ref()).to_lowercase();
     let only_trouble = trimmed_param(params.show.as_ref()) == "trouble";
-    let holds = |service: &Service| {
-        let named = format!("{}/{}", service.namespace, service.name).to_lowercase().contains(&text);
-        named || service.exports.iter().any(|export| export.cluster.contains(&text))
+    let is_match = |row: &&ServiceRow<'_>| {
+        let mut exports = row.exported.iter().flat_map(|service| &service.exports);
+        (!only_trouble || row.health.level < HealthLevel::Good)
+            && (row.name.to_lowercase().contains(&text)
+                || exports.any(|export| export.cluster.contains(&text)))
     };
-    let judged = services.services.iter().map(|service| (service_health(service, problems), service));
-    let mut found: Vec<_> = judged
-        .filter(|((health, _), service)| (!only_trouble || *health < HealthLevel::Good) && holds(service))
-        .collect();
-    found.sort_by_key(|((health, _), _)| *health);
+    let found = Vec::from_iter(rows.iter().filter(is_match));
     let pages = found.len().div_ceil(PER_PAGE).max(1);
     let page = trimmed_param(params.page.as_ref()).parse::<usize>().unwrap_or(1).clamp(1, pages);
     html! {
         form.filter method="get" action="/ui/services" role="search" {
             label { "Name or exporting cluster " input type="search" name="q" value=(trimmed_param(params.q.as_ref())); }
-            label { input type="checkbox" name="show" value="trouble" checked[only_trouble]; " only with trouble" }
+            label { input type="checkbox" name="show" value="trouble" checked[only_trouble]; " only unhealthy" }
             button { "Filter" }
-        }
-        @if services.next.is_some() {
-            p { "Only the first " (MAX_LISTED_SERVICES) " services are listed. Use the filter to find the others." }
         }
         .wide {
             table {
                 caption {
-                    (count(found.len(), "service")) @if found.len() < services.services.len() { " of " (services.services.len()) }
-                    ", those with trouble first"
+                    (count(found.len(), "service")) @if found.len() < rows.len() { " of " (rows.len()) }
+                    ", with their HTTP and gRPC requests of the last minute"
                 }
                 thead {
                     tr {
                         th scope="col" { "Service" }
-                        th scope="col" { "State" }
-                        th.number scope="col" { "Ready" }
-                        th.number scope="col" { "Endpoints" }
+                        th scope="col" { a href=(params.url(None, None)) { "State" } }
+                        @for (head, order) in requests::COLUMNS.iter().zip(&SORT_ORDERS) {
+                            th.number scope="col" aria-sort=[(params.sort.as_deref() == Some(order.name)).then_some(order.direction)] {
+                                a href=(params.url(Some(order.name), None)) { (head) }
+                            }
+                        }
+                        th.number scope="col" { "Ready endpoints" }
                         th scope="col" { "Exported by" }
-                        th.number scope="col" { "Imported by" }
+                        th.number scope="col" { "Importers" }
                     }
                 }
-                tbody { @for (trouble, service) in found.iter().skip((page - 1) * PER_PAGE).take(PER_PAGE) { (service_row(*trouble, service)) } }
+                tbody {
+                    @for row in found.iter().skip((page - 1) * PER_PAGE).take(PER_PAGE) {
+                        tr {
+                            (row.name_and_state()) (requests::cells(row.requests))
+                            @if let Some(service) = row.exported { (export_cells(service)) } @else { td {} td.soft colspan="2" { (no_exports) } }
+                        }
+                    }
+                }
             }
         }
         @if pages > 1 { (pagination(params, page, pages)) }
     }
 }
 
-fn service_row((health, word): (HealthLevel, &str), it: &Service) -> Markup {
+fn export_cells(it: &Service) -> Markup {
     let sum = |of: fn(&sealane_api::Export) -> u32| it.exports.iter().map(of).fold(0, u32::saturating_add);
     let more = it.exports.len().saturating_sub(MAX_EXPORTERS_SHOWN);
     html! {
-        tr {
-            th scope="row" { (service(&format!("{}/{}", it.namespace, it.name))) }
-            td { (status_badge(health, word)) }
-            td.number { (sum(|export| export.ready)) }
-            td.number { (sum(|export| export.endpoints)) }
-            td {
-                (comma_separated(it.exports.iter().take(MAX_EXPORTERS_SHOWN).map(|export| cluster(&export.cluster))))
-                @if more > 0 { " and " (more) " more" }
-            }
-            td.number { (it.importers.len()) }
+        td.number { (sum(|export| export.ready)) " of " (sum(|export| export.endpoints)) }
+        td {
+            (comma_separated(it.exports.iter().take(MAX_EXPORTERS_SHOWN).map(|export| cluster(&export.cluster))))
+            @if more > 0 { " and " (more) " more" }
         }
+        td.number { (it.importers.len()) }
     }
 }
 
 fn pagination(params: &ServicesPageParams, page: usize, pages: usize) -> Markup {
-    let to = |page: usize| {
-        let (q, show, page) = (params.q.as_deref(), params.show.as_deref(), page.to_string());
-        format!("/ui/services{}", query([("q", q), ("show", show), ("page", Some(page.as_str()))]))
-    };
+    let to = |page: usize| params.url(params.sort.as_deref(), Some(&page.to_string()));
     html! {
         nav.pages aria-label="Pagination" {
             @if page > 1 { a href=(to(page - 1)) rel="prev" { "Previous" } }

@@ -2,11 +2,13 @@
 
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{
-    HealthLevel, cluster, comma_separated, command, count, query, service, status_badge, trimmed_param,
+    HealthLevel, TableHead, cluster, comma_separated, command, count, query, service, status_badge,
+    trimmed_param,
 };
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
+use sealane_api::routes::{RuleShares, SharesChange};
 use sealane_api::{CallersMoved, WhatIf};
 use serde::Deserialize;
 
@@ -58,7 +60,9 @@ pub(crate) fn render(found: Option<&Result<WhatIf, PageError>>, down: &str, know
             None => {}
             Some(Err(refusal)) => { p.note { (refusal.message) } }
             Some(Ok(found)) => {
+                @for warning in &found.warnings { p.note { (warning) } }
                 (table(found))
+                (share_changes(&found.shares))
                 p { (command(&["sealane", "what-if", "--cluster-down", down])) }
             }
         }
@@ -73,9 +77,11 @@ fn table(found: &WhatIf) -> Markup {
     changes.truncate(MAX_CHANGES_SHOWN);
     html! {
         @if found.left_out > 0 {
-            p.note { "Imports not evaluated because most clusters still serve the service: " (found.left_out) }
+            p.note { "Imports not evaluated because most clusters still have endpoints of the service: " (found.left_out) }
         }
-        @if changes.is_empty() { p.well { "No caller would be affected." } } @else {
+        @if changes.is_empty() {
+            @if found.shares.is_empty() { p.well { "No caller would be affected." } }
+        } @else {
             p {
                 @if losses > 0 { (status_badge(HealthLevel::Bad, &count(losses, "import"))) " would have no endpoints." }
                 @else { (status_badge(HealthLevel::Good, "no service lost")) " Every caller would still reach its services, some in other clusters." }
@@ -104,7 +110,29 @@ fn table(found: &WhatIf) -> Markup {
     }
 }
 
-/// Renders links to the clusters that calls are routed to.
+fn share_changes(changes: &[SharesChange]) -> Markup {
+    let shares = |rules: &[RuleShares]| {
+        html! {
+            @for rule in rules {
+                @if let Some(name) = &rule.rule { small { (name) } }
+                @for share in &rule.backends { div { (share.backend) ": " (share.percent) } }
+            }
+        }
+    };
+    let head = TableHead {
+        caption: "Shares under routes and policies",
+        text: &["Caller", "Service", "Current shares", "New shares"],
+        numbers: &[],
+    };
+    head.with_rows(changes.iter().take(MAX_CHANGES_SHOWN).map(|change| html! {
+        td { (cluster(&change.cluster)) @if let Some(namespace) = &change.caller_namespace { small { "namespace " (namespace) } } }
+        td { (change.parent) ", port " (change.port) }
+        td { (shares(&change.before)) }
+        td { (shares(&change.after)) }
+    }))
+}
+
+/// Renders links to the clusters that traffic is routed to.
 fn cluster_links(clusters: &[String]) -> Markup {
     html! {
         @if clusters.is_empty() { "nowhere" } @else { (comma_separated(clusters.iter().map(|name| cluster(name)))) }

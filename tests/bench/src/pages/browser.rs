@@ -1,4 +1,4 @@
-//! Simulated browsers that keep the clusters page open and reload it on changes.
+//! Simulated browsers that keep the first page open and reload it on changes.
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_demo::harness::LocalFederation;

@@ -78,7 +78,7 @@ impl ClusterMap {
             count(self.nodes.len(), "location"),
             match self.edges.values().filter(|edge| edge.down > 0).count() {
                 0 => "all lanes between them are up".to_owned(),
-                broken => format!("{} with lanes down", count(broken, "connection")),
+                broken => format!("{} with lanes down", count(broken, "pair")),
             }
         );
         html! {
@@ -103,7 +103,7 @@ impl ClusterMap {
                     }
                 }
                 figcaption {
-                    (summary) ". A dashed red line means that the lane's probes fail. A thicker line means more calls."
+                    (summary) ". A dashed red line means that the lane's probes fail. A thicker line means more connections."
                     @if self.omitted > 0 {
                         " " (count(self.omitted, "cluster")) " do not fit on the map; the table lists all."
                     }
@@ -127,7 +127,7 @@ fn region_node(region: &str, rows: &[&ClusterRow<'_>]) -> MapNode {
     let ill = rows.iter().filter(|row| row.health < HealthLevel::Good).count();
     let health = rows.iter().map(|row| row.health).min().unwrap_or(HealthLevel::Good);
     let name = if region.is_empty() { "no region" } else { region }.to_owned();
-    let url = format!("/ui/?region={}", percent_encode(if region.is_empty() { "-" } else { region }));
+    let url = format!("/ui/clusters?region={}", percent_encode(if region.is_empty() { "-" } else { region }));
     MapNode { name, url, health, note: format!("{}, {ill} unhealthy", count(rows.len(), "cluster")) }
 }
 
@@ -164,20 +164,22 @@ impl MapEdge {
     fn health(self) -> HealthLevel {
         match self {
             MapEdge { down: 1.., .. } => HealthLevel::Bad,
-            // Warn if more than 5 % of calls fail.
+            // Warn if more than 5 % of connections fail.
             MapEdge { failures, connections, .. } if failures > connections / 20 => HealthLevel::Warning,
             _ => HealthLevel::Good,
         }
     }
 
-    /// Returns the stroke width, which grows by one for every tenfold increase in calls.
+    /// Returns the stroke width, which grows by one for every tenfold increase in connections.
     fn width(self) -> u32 {
         1 + self.connections.checked_ilog10().map_or(0, |tens| tens + 1).min(6)
     }
 
     fn tooltip(self, a: &str, b: &str) -> String {
         let MapEdge { up, down, connections, failures } = self;
-        format!("{a} – {b}: {up} up, {down} down, {connections} calls in the last minute, {failures} failed")
+        format!(
+            "{a} – {b}: {up} up, {down} down, {connections} connections in the last minute, {failures} failed"
+        )
     }
 }
 

@@ -3,25 +3,27 @@
 (() => {
   const MIN_FETCH_INTERVAL = 5000; // minimum interval between fetches
   const CACHE_DELAY = 1200; // servers cache a response for a second
-  const POLL_INTERVAL = 30000; // poll interval without an event stream
-  const live = document.getElementById("live");
-  const main = document.getElementById("main");
-  const showsTraffic = /^\/ui\/($|graph|clusters\/|services\/)/.test(location.pathname); // the map, the graph, one cluster, one service
+  const POLL_INTERVAL = 30000; // refresh interval without events
+  const live = /** @type {HTMLElement} */ (document.getElementById("live"));
+  const main = /** @type {HTMLElement} */ (document.getElementById("main"));
+  const showsTraffic = /^\/ui\/($|graph|clusters|services)/.test(location.pathname);
+  /** @type {EventSource | null} */
   let source = null;
   let event = ""; // the last one that was seen, to go on from there
   let due = 0;
   let fetched = Date.now();
 
+  /** @param {string} text */
   const say = (text) => {
     if (live.textContent !== text) live.textContent = text;
   };
 
-  // A refresh must not interrupt typing or a text selection.
+  // A refresh must not interrupt typing, dragging or a text selection.
   const isInUse = () => {
     const focused = document.activeElement;
     const selection = window.getSelection();
-    const types = main.contains(focused) && focused.matches("input, select");
-    return types || (selection && !selection.isCollapsed && main.contains(selection.anchorNode));
+    const types = main.contains(focused) && focused?.matches("input, select");
+    return types || main.querySelector(".dragging") || (selection && !selection.isCollapsed && main.contains(selection.anchorNode));
   };
 
   const decorate = () => {
@@ -38,18 +40,34 @@
     }
   };
 
-  // A key that identifies the focused element on the new page.
+  /** Identifies a focusable element across refreshes. @param {Element} element */
   const key = (element) => element.getAttribute("href") || element.getAttribute("aria-label") || element.textContent;
 
+  /** @param {string | null} wanted */
+  const focusable = (wanted) =>
+    /** @type {HTMLElement[]} */ ([...main.querySelectorAll("a, button, summary, [tabindex]")]).filter((element) => key(element) === wanted);
+
+  /** Replaces the content. Keeps the focus, typed text, open details and scrolled tables. @param {HTMLElement} fresh */
   const replace = (fresh) => {
-    const focused = main.contains(document.activeElement) && document.activeElement !== main ? key(document.activeElement) : null;
+    const active = document.activeElement;
+    const focused = active && active !== main && main.contains(active) ? key(active) : null;
+    const occurrence = focusable(focused).findIndex((element) => element === active);
+    const open = [...main.querySelectorAll("details[open]")].map((details) => details.id);
+    const scrolled = [...main.querySelectorAll(".wide")].map((table) => table.scrollLeft);
+    const inputs = [...main.querySelectorAll("input")];
     main.replaceChildren(...fresh.childNodes);
+    for (const input of main.querySelectorAll("input")) {
+      const old = inputs.find(({ name }) => name === input.name);
+      if (old) input.replaceWith(old);
+    }
+    for (const details of main.querySelectorAll("details")) details.open = open.includes(details.id);
+    main.querySelectorAll(".wide").forEach((table, index) => (table.scrollLeft = scrolled[index] ?? 0));
     decorate();
-    if (focused === null) return;
-    const again = [...main.querySelectorAll("a, button")].find((element) => key(element) === focused);
-    (again || main).focus({ preventScroll: true });
+    document.dispatchEvent(new Event("sealane:refreshed"));
+    if (focused !== null) (focusable(focused)[occurrence] ?? main).focus({ preventScroll: true });
   };
 
+  /** Schedules a refresh. @param {number} wait in milliseconds @returns {void} */
   const later = (wait) => {
     if (due) return;
     due = setTimeout(refresh, Math.max(wait, fetched + MIN_FETCH_INTERVAL - Date.now()));
@@ -63,10 +81,9 @@
     try {
       const answer = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(15000) });
       const fresh = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("main");
-      if (!answer.ok || !fresh) throw new Error(answer.status);
+      if (!answer.ok || !fresh) throw new Error(String(answer.status));
       if (!isInUse()) replace(fresh);
       say(source ? "Live" : "Fetched every 30 s");
-      if (!source) later(POLL_INTERVAL);
     } catch {
       say("Not up to date: no server answers");
       later(2 * MIN_FETCH_INTERVAL);
@@ -84,9 +101,8 @@
     }
     source.addEventListener("open", () => say("Live"));
     source.addEventListener("error", () => {
-      if (source.readyState !== EventSource.CLOSED) return say("Connecting again");
+      if (source?.readyState !== EventSource.CLOSED) return say("Connecting again");
       source = null;
-      later(POLL_INTERVAL);
       setTimeout(follow, POLL_INTERVAL);
     });
   };
@@ -102,6 +118,8 @@
     }
   });
 
+  // Charts move on, and the conditions of routes change, without an event.
+  setInterval(() => later(0), POLL_INTERVAL);
   decorate();
   follow();
 })();

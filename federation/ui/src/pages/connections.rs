@@ -1,0 +1,43 @@
+//! The table of TCP connections between clusters. `requests` has the figures of HTTP and gRPC requests.
+
+use crate::components::{
+    HealthLevel, TableHead, bytes, cluster, count, format_latency, panel, service, status_badge,
+};
+use maud::{Markup, html};
+use sealane_api::Pair;
+use std::cmp::Reverse;
+
+const MAX_ROWS: usize = 200;
+
+/// Renders the pairs: those with failures first, then the busiest.
+pub(crate) fn section<'a>(pairs: impl IntoIterator<Item = &'a Pair>) -> Markup {
+    let mut pairs = Vec::from_iter(pairs);
+    pairs.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));
+    let head = TableHead {
+        caption: "New connections of the last minute. One connection can carry many requests",
+        text: &["From", "To"],
+        numbers: &["Connections", "Failed", "Connect p50", "p99", "Sent", "Received"],
+    };
+    let content = html! {
+        @if pairs.is_empty() { p.soft { "No new connections in the last minute. Requests can still use connections that are open." } }
+        (head.with_rows(pairs.iter().take(MAX_ROWS).copied().map(cells)))
+        @if pairs.len() > MAX_ROWS { p.soft { (count(pairs.len() - MAX_ROWS, "quieter row")) " not shown." } }
+    };
+    panel("connections", "TCP connections", content)
+}
+
+fn cells(pair: &Pair) -> Markup {
+    html! {
+        td { (cluster(&pair.from)) }
+        td {
+            @if let Some(to) = &pair.to { (cluster(to)) } @else { "no endpoint" }
+            @if let Some(name) = &pair.service { small { (service(name)) } }
+        }
+        td.number { (pair.connections) }
+        td.number { @if pair.failures > 0 { (status_badge(HealthLevel::Bad, &pair.failures.to_string())) } @else { "0" } }
+        td.number { (format_latency(pair.p50_us)) }
+        td.number { (format_latency(pair.p99_us)) }
+        td.number { (bytes(pair.sent)) }
+        td.number { (bytes(pair.received)) }
+    }
+}

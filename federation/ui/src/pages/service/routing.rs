@@ -1,0 +1,79 @@
+//! Where the traffic of one calling cluster goes, and why: the answer of `sealane explain`.
+
+use crate::components::{HealthLevel, TableHead, cluster, prose, status_badge};
+use maud::{Markup, html};
+use sealane_api::{Decision, DecisionOutcome, Explanation, SubjectKind};
+
+pub(super) fn explained(it: &Explanation) -> Markup {
+    let head = TableHead {
+        caption: "Every endpoint and gateway, used or not",
+        text: &["Cluster", "Target", "State", "Reason"],
+        numbers: &[],
+    };
+    html! {
+        @if let Some(why) = &it.not_imported { p { (status_badge(HealthLevel::Notice, "not imported")) " " (why) } }
+        @match it.ready {
+            Some(true) if it.causes.is_empty() => { p { (status_badge(HealthLevel::Good, "reachable")) " Clients of " (cluster(&it.from)) " can connect." } }
+            Some(true) if it.has_unaffected_endpoint() => { p { (status_badge(HealthLevel::Warning, "degraded")) " Some traffic from " (cluster(&it.from)) " may fail." } }
+            Some(true) => { p { (status_badge(HealthLevel::Bad, "failing")) " Requests or connections from " (cluster(&it.from)) " fail." } }
+            Some(false) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
+            None => {}
+        }
+        @for cause in &it.causes {
+            p { "Requests or connections to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (cause.message) }
+            p { "Next step: " (prose(&cause.next_step)) }
+        }
+        @let messages = it.troubles.iter().chain(&it.access).map(|m| format!("{}: {}", m.cluster, m.message));
+        @let sentences: Vec<String> = it.reach.iter().cloned().chain(messages).collect();
+        @if !sentences.is_empty() { ul { @for sentence in &sentences { li { (sentence) } } } }
+        @if !it.decisions.is_empty() {
+            details #endpoints { summary { "Endpoints and gateways (" (it.decisions.len()) ")" } (head.with_rows(it.decisions.iter().map(decision_cells))) }
+        }
+    }
+}
+
+fn decision_cells(it: &Decision) -> Markup {
+    let (health, word) = match (it.outcome, it.unreached) {
+        (DecisionOutcome::Rejected, _) => (HealthLevel::Notice, "not used"),
+        (_, true) => (HealthLevel::Bad, "unreachable"),
+        (DecisionOutcome::Chosen, _) => (HealthLevel::Good, "used"),
+        (DecisionOutcome::BehindGateway, _) => (HealthLevel::Good, "behind its gateway"),
+    };
+    let kind = match it.kind {
+        SubjectKind::Endpoint => "endpoint",
+        SubjectKind::Gateway => "gateway",
+    };
+    html! {
+        td { (cluster(&it.cluster)) }
+        td { (kind) " " (it.address) }
+        td { (status_badge(health, word)) }
+        td { (it.reason) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn cause_and_next_step_replace_the_can_connect_note() {
+        let render_with = |causes: &[&Value], serving: &str| {
+            let explanation = json!({
+                "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "cart", "from": "east",
+                "imported": true, "not_imported": null, "exports": [], "conflicts": [], "ready": true, "causes": causes,
+                "decisions": [{
+                    "cluster": serving, "kind": "endpoint", "address": "10.0.0.1",
+                    "locality": {"region": null, "zone": null}, "outcome": "chosen", "reason": "",
+                }],
+            });
+            let page = explained(&serde_json::from_value(explanation).unwrap()).into_string();
+            [" can connect.", " may fail.", "</a> fail.", "wrong pod: a &lt;b&gt;", "Next step: do it"]
+                .map(|part| page.contains(part))
+        };
+        let cause = json!({"cluster": "west", "code": "pod-addresses-overlap", "message": "a <b>", "next_step": "do it"});
+        assert_eq!(render_with(&[], "west"), [true, false, false, false, false]);
+        assert_eq!(render_with(&[&cause], "north"), [false, true, false, true, true]);
+        assert_eq!(render_with(&[&cause], "west"), [false, false, true, true, true]);
+    }
+}
