@@ -179,8 +179,13 @@ async fn graph_fits_zooms_and_searches(browser: &mut HeadlessBrowser, root: &str
 /// Goes from the focused graph to the dialled service.
 async fn service_page_explains_the_canary(browser: &mut HeadlessBrowser) -> Result<()> {
     browser.evaluate(&follow(".node.service a")).await?;
-    for text in ["Status codes", "of shop/search-v2", "HTTPRoute shop/search in west", "Requests per second"]
-    {
+    for text in [
+        "Status codes",
+        "west 10%",
+        "of shop/search-v2",
+        "HTTPRoute shop/search in west",
+        "Requests per second",
+    ] {
         browser.until(&shows(text), LIVE_UPDATE_TIMEOUT).await?;
     }
     is_sound(browser, "the page of shop/search").await

@@ -115,7 +115,7 @@ fn share_changes(changes: &[SharesChange]) -> Markup {
         html! {
             @for rule in rules {
                 @if let Some(name) = &rule.rule { small { (name) } }
-                @for share in &rule.backends { div { (share.backend) ": " (share.percent) } }
+                @for share in &rule.backends { div { (share.backend) ": " (share.destinations()) } }
             }
         }
     };

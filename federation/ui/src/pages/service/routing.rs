@@ -1,8 +1,9 @@
 //! Where the traffic of one calling cluster goes, and why: the answer of `sealane explain`.
 
-use crate::components::{HealthLevel, TableHead, cluster, prose, status_badge};
+use crate::components::{HealthLevel, TableHead, cluster, prose, service, share_bar, status_badge};
 use maud::{Markup, html};
-use sealane_api::{Decision, DecisionOutcome, Explanation, SubjectKind};
+use sealane_api::routes::{BackendShare, ServiceShares};
+use sealane_api::{Decision, EndpointUsage, Explanation, SubjectKind};
 
 pub(super) fn explained(it: &Explanation) -> Markup {
     let head = TableHead {
@@ -19,6 +20,8 @@ pub(super) fn explained(it: &Explanation) -> Markup {
             Some(false) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
             None => {}
         }
+        @if let Some(routing) = &it.routing { (shares(routing)) }
+        @if let Some(error) = &it.routing_error { p.note { (error) } }
         @for cause in &it.causes {
             p { "Requests or connections to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (cause.message) }
             p { "Next step: " (prose(&cause.next_step)) }
@@ -32,12 +35,40 @@ pub(super) fn explained(it: &Explanation) -> Markup {
     }
 }
 
+/// One table for each rule that gets traffic.
+fn shares(routing: &ServiceShares) -> Markup {
+    html! {
+        @for port in &routing.ports {
+            @for rule in &port.rules {
+                @let parts = [
+                    Some(format!("Port {}", port.port)),
+                    port.caller_namespace.as_ref().map(|namespace| format!("callers in {namespace}")),
+                    rule.rule.clone(),
+                    rule.matches.clone(),
+                ];
+                @let caption = Vec::from_iter(parts.into_iter().flatten()).join(" · ");
+                @let head = TableHead { caption: &caption, text: &["Backend", "Share", "Destination"], numbers: &[] };
+                (head.with_rows(rule.backends.iter().map(backend_cells)))
+            }
+        }
+        @for note in &routing.notes { p { small { (note) } } }
+    }
+}
+
+fn backend_cells(share: &BackendShare) -> Markup {
+    html! {
+        th scope="row" title=(share.backend) { @if let Some(target) = &share.target { (service(&target.service)) } @else { (share.backend) } }
+        td { (share_bar(share.percent / 100.0)) }
+        td { (share.destinations()) @if let Some(policy) = &share.policy { small { "TrafficPolicy " (policy) } } }
+    }
+}
+
 fn decision_cells(it: &Decision) -> Markup {
-    let (health, word) = match (it.outcome, it.unreached) {
-        (DecisionOutcome::Rejected, _) => (HealthLevel::Notice, "not used"),
-        (_, true) => (HealthLevel::Bad, "unreachable"),
-        (DecisionOutcome::Chosen, _) => (HealthLevel::Good, "used"),
-        (DecisionOutcome::BehindGateway, _) => (HealthLevel::Good, "behind its gateway"),
+    let health = match it.usage {
+        _ if it.unreached => HealthLevel::Bad,
+        Some(EndpointUsage::Ejected) => HealthLevel::Bad,
+        Some(EndpointUsage::Used) => HealthLevel::Good,
+        Some(EndpointUsage::Standby) | None => HealthLevel::Notice,
     };
     let kind = match it.kind {
         SubjectKind::Endpoint => "endpoint",
@@ -45,8 +76,8 @@ fn decision_cells(it: &Decision) -> Markup {
     };
     html! {
         td { (cluster(&it.cluster)) }
-        td { (kind) " " (it.address) }
-        td { (status_badge(health, word)) }
+        td { (kind) " " (it.name()) }
+        td { (status_badge(health, it.usage_label())) }
         td { (it.reason) }
     }
 }
