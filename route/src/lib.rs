@@ -16,6 +16,7 @@ pub mod matches;
 pub mod object;
 pub mod policy;
 pub mod priority;
+pub mod redact;
 pub mod table;
 pub mod validation;
 

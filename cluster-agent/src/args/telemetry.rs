@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use sealane_proto::agent::v1::Telemetry;
+use sealane_route::redact::ConfigSharing;
 
 /// Which requests get a line in the access log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,9 +37,19 @@ pub struct TelemetryArgs {
     /// Do not count requests. The request metrics, `sealane stat` and the service graph then omit this cluster's proxies.
     #[arg(long)]
     pub no_request_metrics: bool,
+    /// Do not show the fields of this cluster's routes and policies, or the paths of denied requests, to the federation's readers.
+    /// `sealane history`, `routes` and `policies` then show only the objects' names and services.
+    #[arg(long)]
+    pub no_config_details: bool,
 }
 
 impl TelemetryArgs {
+    /// How much the agent reports about routes and policies.
+    #[must_use]
+    pub fn config_sharing(&self) -> ConfigSharing {
+        if self.no_config_details { ConfigSharing::NamesOnly } else { ConfigSharing::Details }
+    }
+
     /// The settings that the agent sends to each proxy.
     #[must_use]
     pub fn for_proxies(&self) -> Telemetry {
