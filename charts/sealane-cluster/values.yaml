@@ -237,6 +237,8 @@ telemetry:
   requestMetrics: true
   # -- Whether the federation's administrators may watch this cluster's requests with `sealane tap`
   allowTap: false
+  # -- Whether the federation's readers see the fields of this cluster's routes and policies, without secret values, and the paths of denied requests
+  configDetails: true
   accessLog:
     # -- Which requests the proxies write to their standard output: `none`, `failures` or `all`
     requests: none

@@ -3,6 +3,7 @@
 mod announced_pods;
 mod bootstrap;
 mod channels;
+mod config_history;
 mod dns_server;
 mod foreign_meshes;
 mod import_addresses;
@@ -309,6 +310,7 @@ impl Agent {
             recorder: platform.event_recorder(),
         };
         tasks.spawn(expiry_warning::run_expiry_monitor(watched, stop.clone()));
+        self.spawn_config_history(&tasks, &stop, &leadership);
         let index = self.spawn_source(&tasks, &stop, &platform)?;
         self.spawn_token_keys(&tasks, &stop);
         self.spawn_uplink(&tasks, &stop, &platform, &leadership, &index);
@@ -633,14 +635,15 @@ impl Agent {
             (index.clone(), platform.pod()),
             self.own.clone(),
             self.channels.catalog.clone(),
-            (
-                self.channels.source_status.clone(),
-                PodInfoPublisher {
+            source::SourcePublishers {
+                findings: self.channels.source_status.clone(),
+                cluster_watches: PodInfoPublisher {
                     system_workloads: platform.system_workloads(),
                     ..self.channels.cluster_watches.clone()
                 },
-                self.channels.subscriptions.clone(),
-            ),
+                subscriptions: self.channels.subscriptions.clone(),
+                journal: self.channels.config_journal.clone(),
+            },
             stop.clone(),
         ));
         Ok(index)

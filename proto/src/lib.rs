@@ -59,6 +59,11 @@ pub use convert::{InvalidMessage, Wire, WireEnum};
 /// The most entries of `ProxyApplied.unlisted_pods`. Every delta for the gateway repeats their names.
 pub const MAX_UNLISTED_PODS: usize = 4_096;
 
+/// The most changes in one `ReportChangesRequest`.
+pub const MAX_REPORTED_CHANGES: usize = 50;
+/// The most services, and the most backends, of one `ConfigChange`.
+pub const MAX_CHANGED_SERVICES: usize = 200;
+
 /// The signature purpose (domain separator) of a membership checkpoint.
 pub const CHECKPOINT_PURPOSE: &str = "sealane checkpoint 1";
 /// The signature purpose of a `Goodbye`, the notice that a cluster was removed.

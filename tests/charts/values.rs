@@ -192,3 +192,12 @@ fn accepted_values_are_valid_for_the_program() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_cluster_can_opt_out_of_sharing_its_routes_and_policies() -> Result<()> {
+    if helm_available("a_cluster_can_opt_out_of_sharing_its_routes_and_policies") {
+        let rendered = render("sealane-cluster", None, &["telemetry.configDetails=false"])?;
+        assert!(rendered.contains("- --no-config-details\n"));
+    }
+    Ok(())
+}

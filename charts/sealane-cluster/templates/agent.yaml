@@ -81,6 +81,9 @@ spec:
             {{- if not (dig "requestMetrics" true $telemetry) }}
             - --no-request-metrics
             {{- end }}
+            {{- if not (dig "configDetails" true $telemetry) }}
+            - --no-config-details
+            {{- end }}
             {{- if $telemetry.allowTap }}
             - --allow-tap
             {{- end }}

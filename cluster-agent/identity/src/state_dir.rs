@@ -258,6 +258,12 @@ impl StateDir {
         self.0.join("local-calls.json")
     }
 
+    /// The path of the journal of changes to routes and policies.
+    #[must_use]
+    pub fn config_journal(&self) -> PathBuf {
+        self.0.join("config-journal.json")
+    }
+
     /// The path of the fetched keys of token issuers.
     #[must_use]
     pub fn token_keys(&self) -> PathBuf {

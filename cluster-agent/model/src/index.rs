@@ -272,7 +272,9 @@ pub enum IndexChange {
 }
 
 impl IndexChange {
-    fn key(&self) -> IndexedObjectKey {
+    /// The key of the changed object.
+    #[must_use]
+    pub fn key(&self) -> IndexedObjectKey {
         match self {
             IndexChange::Put(object) => object.key(),
             IndexChange::Remove(key) => key.clone(),

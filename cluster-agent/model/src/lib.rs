@@ -7,6 +7,7 @@ pub mod authorizer_status;
 pub mod catalog;
 mod condition;
 mod config_inputs;
+pub mod config_journal;
 pub mod desired;
 pub mod foreign;
 pub mod gateway_ports;

@@ -16,6 +16,7 @@ use sealane_agent_identity::removal::RemovalSignal;
 use sealane_agent_identity::root_rotation::reconciler::{PublishedRoots, RootReport};
 use sealane_agent_k8s::leader_election::LeaseStatus;
 use sealane_agent_model::catalog::LocalCatalog;
+use sealane_agent_model::config_journal::ConfigJournal;
 use sealane_agent_model::foreign::ForeignConfig;
 use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
 use sealane_agent_model::gateway_state::GatewayLiveness;
@@ -39,6 +40,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct AgentChannels {
     pub(super) cached_view: watch::Sender<Arc<CachedView>>,
     pub(super) catalog: watch::Sender<Option<Arc<LocalCatalog>>>,
+    /// The latest changes of routes and policies.
+    pub(super) config_journal: watch::Sender<ConfigJournal>,
     pub(super) lanes: watch::Sender<Arc<LaneTracker>>,
     pub(super) verdicts: watch::Sender<Arc<LaneVerdicts>>,
     pub(super) common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
@@ -105,6 +108,7 @@ impl AgentChannels {
         AgentChannels {
             cached_view: watch::Sender::new(Arc::new(cached_view)),
             catalog: watch::Sender::default(),
+            config_journal: watch::Sender::default(),
             lanes: watch::Sender::default(),
             verdicts: watch::Sender::default(),
             common: watch::Sender::default(),

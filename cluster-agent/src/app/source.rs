@@ -4,6 +4,7 @@ use super::node_outage::{OutageDetector, OutagePhase};
 use crate::health::gateways::PodInfoPublisher;
 use crate::proxy_api::local_calls::SubscriptionRegistry;
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
+use sealane_agent_model::config_journal::ConfigJournal;
 use sealane_agent_model::index::{AffectedKeys, ClusterIndex, MeshChanges};
 use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
@@ -14,19 +15,25 @@ use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+/// What the catalog builder publishes besides the catalog.
+#[derive(Default)]
+pub(super) struct SourcePublishers {
+    pub(super) findings: SourceStatusPublisher,
+    pub(super) cluster_watches: PodInfoPublisher,
+    pub(super) subscriptions: SubscriptionRegistry,
+    pub(super) journal: watch::Sender<ConfigJournal>,
+}
+
 /// Applies source events to the index and the catalog. `pod` is the pod of this process.
 pub(super) async fn run_catalog_builder(
     mut events: mpsc::Receiver<SourceEvent>,
     (index, pod): (Arc<RwLock<ClusterIndex>>, Option<PodKey>),
     own: Arc<LocalCluster>,
     published: watch::Sender<Option<Arc<LocalCatalog>>>,
-    (findings, cluster_watches, subscriptions): (
-        SourceStatusPublisher,
-        PodInfoPublisher,
-        SubscriptionRegistry,
-    ),
+    publishers: SourcePublishers,
     stop: CancellationToken,
 ) {
+    let SourcePublishers { findings, cluster_watches, subscriptions, journal } = publishers;
     let (mut catalog, mut sees_pods) = (LocalCatalog::default(), true);
     let (mut ready, mut api_unreachable, mut outage) = (false, false, OutageDetector::default());
     loop {
@@ -43,9 +50,11 @@ pub(super) async fn run_catalog_builder(
         let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
         match event {
             Some(SourceEvent::Changed(changes)) if ready => {
-                changes
-                    .into_iter()
-                    .for_each(|change| touched.merge(index.apply_tracked(change, &mut mesh_changes)));
+                for change in changes {
+                    let key = change.key();
+                    touched.merge(index.apply_tracked(change, &mut mesh_changes));
+                    journal.send_if_modified(|journal| journal.observe(&index, &key, clock::now()));
+                }
             }
             // No sidecar gets a configuration before the initial sync, so there is nothing to invalidate.
             Some(SourceEvent::Changed(changes)) => {
@@ -53,6 +62,7 @@ pub(super) async fn run_catalog_builder(
             }
             Some(SourceEvent::Ready) => {
                 (ready, first) = (true, true);
+                journal.send_modify(|journal| journal.resync(&index, clock::now()));
                 index.prune_announced_pods(&mut mesh_changes);
             }
             Some(SourceEvent::Problems(problems)) => {
@@ -149,11 +159,7 @@ mod tests {
             let info = PodInfo { node: Some(agent_node.into()), ips: Vec::new(), ..info };
             let at = (Arc::default(), Some(agent.clone()));
             let stop = CancellationToken::new();
-            let publishers = (
-                SourceStatusPublisher::default(),
-                PodInfoPublisher::default(),
-                SubscriptionRegistry::default(),
-            );
+            let publishers = SourcePublishers::default();
             tokio::spawn(run_catalog_builder(events, at, Arc::new(own()), published, publishers, stop));
             let parts = [facts(ServiceKind::ClusterIp), export(), pod(None), served(true)];
             let this = CatalogFixture { source, catalog };

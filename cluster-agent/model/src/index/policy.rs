@@ -83,6 +83,8 @@ pub struct IndexedPolicy {
     pub errors: Vec<String>,
     /// The policy's generation, if it has one.
     pub generation: Option<i64>,
+    /// The `spec` as JSON, for the history; empty if the document could not be parsed.
+    pub spec: Arc<str>,
 }
 
 impl IndexedPolicy {
@@ -263,6 +265,23 @@ impl ClusterIndex {
             return AffectedKeys::default();
         }
         self.affected_by_policy(key)
+    }
+
+    /// The services with an endpoint that a policy in `namespace` selects with `selector`.
+    pub(crate) fn services_selected_by<'a>(
+        &'a self,
+        namespace: &'a str,
+        selector: &'a PodSelector,
+    ) -> impl Iterator<Item = &'a ServiceKey> {
+        let has_selected_pod = move |service: &ServiceKey| {
+            let endpoints = self.slices_of(service).flat_map(|(_, slice)| slice.endpoints.iter());
+            let mut pods = endpoints.filter_map(|endpoint| self.pod_of(&service.namespace, endpoint));
+            pods.any(|(_, pod)| selector.selects(&pod.labels))
+        };
+        self.services
+            .keys()
+            .filter(move |service| self.is_system(namespace) || service.namespace.as_str() == namespace)
+            .filter(move |service| selector.is_empty() || has_selected_pod(service))
     }
 
     /// The services whose endpoints a policy may affect. A full scan is fine, because policies rarely change.

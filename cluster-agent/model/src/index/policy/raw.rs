@@ -43,6 +43,7 @@ impl IndexedPolicy {
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
         let written = object.spec.map(|stored| spec_with_nulls(&meta, stored)).unwrap_or_default();
         let may_hold_deny = may_hold_deny(&written, &object.header_flaws);
+        let spec_json = written.to_string().into();
         let mut spec = PolicySpecParser::of(written);
         // The default `mode`, `Enforce`, is the strictest one, so a `null` mode is safe to treat as unset.
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
@@ -71,6 +72,7 @@ impl IndexedPolicy {
             mtls,
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
+            spec: spec_json,
         };
         if !found.is_empty() {
             policy.invalidate(&key, mode, may_hold_deny);

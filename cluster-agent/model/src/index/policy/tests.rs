@@ -56,7 +56,7 @@ fn a_policy_says_who_may_call() {
         json!({ "identities": ["spiffe://east.fed/ns/shop/sa/*"], "clusters": ["east"], "ports": [8080] });
     let spec = json!({ "podSelector": selecting("cart"), "mode": "Audit", "mtls": "Strict",
         "rules": [rule, { "namespaces": ["web"] }] });
-    let (key, policy, field_errors) = reduce("shop/cart", spec);
+    let (key, policy, field_errors) = reduce("shop/cart", spec.clone());
     let rules = vec![
         AccessRule {
             identities: vec!["spiffe://east.fed/ns/shop/sa/*".to_owned()],
@@ -73,6 +73,7 @@ fn a_policy_says_who_may_call() {
         mtls: Some(PodMtlsMode::Strict),
         errors: vec![],
         generation: Some(3),
+        spec: spec.to_string().into(),
     };
     assert_eq!((key.to_string().as_str(), policy, field_errors), ("shop/cart", expected, vec![]));
 }
