@@ -14,6 +14,7 @@ mod tests;
 mod withdrawals;
 
 pub use catalog::EndpointChange;
+pub use routing::{ObjectAction, ObjectChangeText};
 pub use servers::{ServerHealthTracker, leader_elected, started};
 pub use withdrawals::WithdrawnClusters;
 
@@ -107,12 +108,18 @@ kinds! {
     ExportChanged = "export-changed",
     /// A cluster stopped exporting a service.
     ExportRemoved = "export-removed",
-    /// A route or a TrafficPolicy started to travel with an export.
+    /// A route or a TrafficPolicy was added.
     RouteAdded = "route-added",
-    /// A route or a TrafficPolicy that travels with an export changed.
+    /// A route or a TrafficPolicy changed.
     RouteChanged = "route-changed",
-    /// A route or a TrafficPolicy no longer travels with an export.
+    /// A route or a TrafficPolicy was removed.
     RouteRemoved = "route-removed",
+    /// An AccessPolicy was added.
+    AccessPolicyAdded = "access-policy-added",
+    /// An AccessPolicy changed.
+    AccessPolicyChanged = "access-policy-changed",
+    /// An AccessPolicy was removed.
+    AccessPolicyRemoved = "access-policy-removed",
     /// The right to send a service's routes and policies moved to another cluster.
     RouteOwnerChanged = "route-owner-changed",
     /// Endpoints were added, removed or changed.
@@ -139,6 +146,17 @@ impl Kind {
         Kind::ServerReturned,
         Kind::LeaderElected,
     ];
+
+    /// The kinds with which a command changes a service's configuration. A change of endpoints is more often a symptom than a cause.
+    pub const SERVICE_CONFIGURATION: [Kind; 7] = [
+        Kind::ExportAdded,
+        Kind::ExportChanged,
+        Kind::ExportRemoved,
+        Kind::RouteAdded,
+        Kind::RouteChanged,
+        Kind::RouteRemoved,
+        Kind::RouteOwnerChanged,
+    ];
 }
 
 impl fmt::Display for Kind {
@@ -156,6 +174,8 @@ pub struct HistoryChange {
     pub subject: AffectedObject,
     /// A description of the change, without a final period.
     pub message: String,
+    /// The changed route or policy, such as `HTTPRoute shop/cart`.
+    pub object: Option<String>,
 }
 
 /// The history entries for one command.
@@ -180,7 +200,7 @@ impl CommandChanges {
     }
 
     fn push(&mut self, kind: Kind, subject: AffectedObject, message: String) {
-        self.changes.push(HistoryChange { kind, subject, message });
+        self.changes.push(HistoryChange { kind, object: None, subject, message });
     }
 
     fn push_cluster(&mut self, kind: Kind, cluster: &ClusterName, what: String) {

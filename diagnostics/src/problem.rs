@@ -16,6 +16,7 @@ mod gateways;
 mod imports;
 mod manifests;
 mod networks;
+mod refused_clients;
 mod root_causes;
 mod servers;
 mod sidecars;
@@ -30,6 +31,7 @@ pub use detect::find;
 pub use error_rates::error_rate_severity;
 pub use exports::misspelling;
 pub use networks::PodCidrOverlap;
+pub use refused_clients::{ClientRefusal, RefusalReason, RefusedClient};
 
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
@@ -251,6 +253,8 @@ codes! {
     ForeignServiceFailing = "foreign-service-failing",
     /// A join token expired before it was used.
     JoinTokenExpired = "join-token-expired",
+    /// The servers refuse an agent, a server or a user.
+    ClientRefused = "client-refused",
     /// A certificate of a server, an agent or the federation expires soon and is not renewed.
     CertificateExpiring = "certificate-expiring",
     /// The requesting administrator's certificate expires soon.
@@ -338,6 +342,8 @@ pub struct ServerHealthReport {
     pub ui_error: Option<String>,
     /// When the rotation of the federation's root began, if the server knows of one in progress.
     pub rotating_since: Option<Millis>,
+    /// The clients that the server refused recently.
+    pub refusals: Vec<ClientRefusal>,
 }
 
 /// What the federation servers know about a cluster's agent outside the replicated state, such as when it was last seen.

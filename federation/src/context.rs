@@ -1,5 +1,6 @@
 //! The context that the gRPC and REST handlers share: the components of a running server.
 
+mod config_sync;
 mod history_query;
 mod server_events;
 mod user_revocation;

@@ -6,8 +6,9 @@
 //!
 //! `NoteQueue` is the queue, `HistoryLedger` turns notes into entries, `HistorySegments` has the files, and
 //! `HistoryWriter` connects the three. Queries also go to other servers, whose history may be longer. Server starts,
-//! losses and leaders come from observation, not from commands.
+//! losses and leaders come from observation, not from commands. `config` has the changes of routes and policies that agents report.
 
+pub(crate) mod config;
 mod entry_builder;
 mod recorder;
 mod segments;
@@ -19,6 +20,7 @@ pub use entry_builder::HistoryLogEntry;
 pub(crate) use entry_builder::entry;
 
 use crate::replication::state_machine::FederationMachine;
+use config::{ConfigFiles, ConfigLog};
 use recorder::HistoryWriter;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
@@ -74,6 +76,7 @@ struct HistoryShared {
     /// Server events that this server observed but has not written yet.
     pending_observations: Mutex<Vec<HistoryLogEntry>>,
     wakeup: Notify,
+    config: Mutex<ConfigLog>,
 }
 
 /// A snapshot of what has been written to the history, for readers.
@@ -82,6 +85,8 @@ struct HistoryReadState {
     segments: Vec<HistorySegment>,
     /// The latest server events (starts, losses, elections) that this server observed.
     observed: Arc<Vec<HistoryLogEntry>>,
+    /// The latest changes of exports and of their routes.
+    service_changes: Arc<Vec<HistoryLogEntry>>,
     complete_since: Option<Millis>,
     /// The start of the retention period. Queries do not return older entries.
     retained_since: Millis,
@@ -96,6 +101,7 @@ impl ChangeHistory {
             written: Mutex::default(),
             pending_observations: Mutex::default(),
             wakeup: Notify::new(),
+            config: Mutex::new(ConfigLog::new(rand::random())),
         }))
     }
 
@@ -161,6 +167,25 @@ impl ChangeHistory {
             .filter(|entry| entry.at >= written.retained_since.0 && query.matches(entry))
             .cloned()
             .collect()
+    }
+
+    /// The last change of the exports, routes or policies of a service, written `namespace/name`. Reads no file.
+    pub(crate) fn last_change(&self, service: &str) -> Option<HistoryLogEntry> {
+        let HistoryReadState { service_changes, retained_since, .. } = self.written().clone();
+        let config = self.config();
+        let applied =
+            service_changes.iter().rfind(|entry| entry.name == service && !config.has_report_of(entry));
+        let latest = applied.into_iter().chain(config.last_change(service)).max_by_key(|entry| entry.at);
+        latest.filter(|entry| entry.at >= retained_since.0).cloned()
+    }
+
+    /// The changes of routes and policies that agents reported.
+    pub(crate) fn config(&self) -> MutexGuard<'_, ConfigLog> {
+        self.0.config.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn config_files(&self) -> ConfigFiles {
+        ConfigFiles(self.0.directory.join("config"))
     }
 
     /// Queues an observed server event for writing. The queue is bounded, in case the disk is full.

@@ -7,6 +7,7 @@ mod admin;
 mod auth;
 mod catalog;
 mod checkpoints;
+mod config_history;
 mod discovery;
 mod enroll;
 mod export;
@@ -20,13 +21,16 @@ mod stream_limit;
 pub use admin::AdminService;
 pub use auth::{AuthenticatedAgent, is_member_server};
 pub use catalog::CatalogService;
+pub use config_history::ConfigHistoryService;
 pub use discovery::DiscoveryService;
 pub use enroll::EnrollService;
 pub use peer::PeerService;
 pub use servers::ServersService;
 
 use crate::context::ServerContext;
+use sealane_core::name::ClusterName;
 use sealane_core::reply::{Refusal, RefusalCode};
+use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::{InvalidMessage, hello};
 use tonic::Status;
@@ -45,6 +49,12 @@ impl ServerContext {
             return Err(Status::unavailable("the disk of this server is full: use another server"));
         }
         Ok(())
+    }
+
+    /// Records for `sealane status` that an agent gets this error, and returns it.
+    fn refuse_agent(&self, cluster: &ClusterName, reason: RefusalReason, status: Status) -> Status {
+        self.summaries.record_refusal(RefusedClient::Agent(cluster.clone()), reason, status.message());
+        status
     }
 
     /// Validates a client's hello and returns this server's.

@@ -12,6 +12,7 @@ mod merge;
 mod peer_cache;
 pub(crate) mod problem_cache;
 mod query_routing;
+mod refusals;
 mod replica_queries;
 pub(crate) mod request_history;
 mod server_health;
@@ -111,6 +112,7 @@ struct SummaryServiceInner {
     connections: AtomicU64,
     /// Why this server does not serve the web UI with sign-in.
     ui_error: Mutex<Option<String>>,
+    refusals: Mutex<refusals::RefusalLog>,
     /// The cached collection result, and when it started.
     gathered: tokio::sync::Mutex<Option<(Instant, Arc<CollectionResult>)>>,
     /// For each server, when it last answered a request for its summaries and health, or when it first failed to.
@@ -136,6 +138,7 @@ impl SummaryService {
             sent: Mutex::default(),
             connections: AtomicU64::new(rand::random::<u32>().into()),
             ui_error: Mutex::default(),
+            refusals: Mutex::default(),
             gathered: tokio::sync::Mutex::default(),
             last_responses: Mutex::default(),
             questions: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),

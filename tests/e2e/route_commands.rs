@@ -1,5 +1,7 @@
 //! Tests `wait`, `explain`, `what-if` and `history` with a route that travels.
 
+mod history;
+
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab};
@@ -16,7 +18,7 @@ fn draft(lab: &LocalLab, text: &str) -> Result<String> {
 #[test]
 fn pipeline_previews_applies_awaits_and_explains_a_canary() {
     in_lab(async |lab| {
-        let federation = LocalFederation::of(lab, 3).await?;
+        let mut federation = LocalFederation::of(lab, 3).await?;
         let mut west = LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 1)).await?;
         let mut east = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 3)).await?;
         deploy(lab, &mut west, "cart", 10).await?;
@@ -33,11 +35,10 @@ fn pipeline_previews_applies_awaits_and_explains_a_canary() {
         deploy(lab, &mut west, "cart-v2", 11).await?;
         check_wait(lab, &federation, &west, &east).await?;
         check_explain(lab, &federation).await?;
-        let entry =
-            "west changed HTTPRoute shop/canary for shop/cart: cart-v2 1; cart 50, cart-v2 50 (before: ";
-        expect(lab, &federation, "history --service shop/cart", 0, &[entry]).await?;
+        history::check_federation_wide_change(lab, &federation).await?;
         deploy(lab, &mut east, "cart", 12).await?;
-        check_second_exporter(lab, &federation, &east).await
+        check_second_exporter(lab, &federation, &east).await?;
+        history::check_local_changes(lab, &mut federation, &mut west).await
     });
 }
 

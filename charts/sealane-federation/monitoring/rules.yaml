@@ -84,6 +84,17 @@ groups:
           description: >-
             It cannot use the certificate that you gave it for browsers. Clusters and calls do not need the pages.
           runbook_url: docs/troubleshoot/problems.md#pages-unavailable
+      - alert: SealaneClientRefused
+        expr: >-
+          max(sealane_federation_problems{code="client-refused", severity="warning"}) > 0
+        for: 10m
+        labels: {severity: warning, code: client-refused}
+        annotations:
+          summary: >-
+            The federation servers keep refusing an agent or a server
+          description: >-
+            It cannot join, or gets no updates. `sealane status` names it and the reason.
+          runbook_url: docs/troubleshoot/problems.md#client-refused
       - alert: SealaneMostClustersSilent
         expr: >-
           max(sealane_federation_suspected) == 1

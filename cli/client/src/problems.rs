@@ -2,7 +2,7 @@
 
 use crate::output::ago;
 use sealane_api::{Problem, Severity};
-use sealane_core::text::one_line;
+use sealane_core::text::{one_line, truncate_with_ellipsis};
 use sealane_core::time::Millis;
 use sealane_diagnostics::problem::Code;
 use sealane_trust::clock;
@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Similar problems are listed individually up to this number. A larger group is shown as its first problem and a count.
 const MAX_UNGROUPED_PROBLEMS: usize = 5;
+/// The maximum length of a problem's last change. `sealane history` has the rest.
+const MAX_CHANGE_BYTES: usize = 400;
 
 /// The response of `GET /api/v1/problems`, without its freshness fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,13 +89,31 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
         0 => String::new(),
         _ => format!("{more_in_group} more {}s: `sealane status -o json` names them", subject.kind),
     };
-    let lines = [("affected", affects), ("next step", next_step), ("more", &more), ("also", &others)];
+    let changed = last_change(problem, now).unwrap_or_default();
+    let lines = [
+        ("affected", affects),
+        ("changed", &changed),
+        ("next step", next_step),
+        ("more", &more),
+        ("also", &others),
+    ];
     for (name, value) in lines {
         if !value.is_empty() {
             text.push_str(&format!("  {name:<10} {}\n", one_line(value.clone())));
         }
     }
     text.push('\n');
+}
+
+/// Says when and how the problem's service was last changed.
+#[must_use]
+pub fn last_change(problem: &Problem, now: Millis) -> Option<String> {
+    let change = problem.last_change.as_ref()?;
+    Some(format!(
+        "{}: {}",
+        time_with_age(&change.at, now),
+        truncate_with_ellipsis(change.what.clone(), MAX_CHANGE_BYTES)
+    ))
 }
 
 /// Formats a time, and how long ago it was.
@@ -118,6 +138,8 @@ mod tests {
              "since": "2026-12-21T02:51:00Z", "affects": "callers in east", "message": "east can not\nreach west",
              "next_step": "open port 15443", "docs": "/ui/problems/gateway-unreachable", "new": 1},
             {"code": "later", "severity": "notice", "subject": {"kind": "pod", "name": "shop/a", "cluster": "west"},
+             "last_change": {"revision": "1.6", "at": "2026-12-21T02:50:00Z", "by": "", "code": "route-changed",
+                             "what": "west changed\nit", "subject": {"kind": "cluster", "name": "west"}},
              "affects": "", "message": "m", "next_step": "n", "docs": "/ui/problems/later"}
         ]}"#;
 
@@ -134,6 +156,7 @@ error: cluster west: gateway-unreachable, since 2026-12-21T02:51:00Z (12m ago)
 
 notice: pod shop/a in west: later
   m
+  changed    2026-12-21T02:50:00Z (13m ago): west changed\\nit
   next step  n
   more       /ui/problems/later
 

@@ -104,7 +104,7 @@ async fn unknown_cluster_message(client: &StatusClient, args: &HistoryArgs) -> O
 struct HistoryDedup {
     /// The `since` time of the next history query.
     since: Option<Timestamp>,
-    keys: BTreeSet<(String, String)>,
+    keys: BTreeSet<[String; 3]>,
     /// The printed server events (the loss or return of a server), each with its time in seconds.
     server_events: BTreeSet<(String, i64)>,
 }
@@ -148,8 +148,9 @@ fn server_event(entry: &HistoryEntry) -> Option<(String, i64)> {
     Some((entry.what.clone(), at.as_second()))
 }
 
-fn key(entry: &HistoryEntry) -> (String, String) {
-    (entry.revision.clone(), entry.what.clone())
+/// The time is a part of the key, because changes of routes and policies can repeat at one revision.
+fn key(entry: &HistoryEntry) -> [String; 3] {
+    [entry.revision.clone(), entry.at.clone(), entry.what.clone()]
 }
 
 fn query(args: &HistoryArgs, since: Option<Timestamp>) -> String {

@@ -48,6 +48,7 @@ impl EndpointChange {
         let counts = counts.collect::<Vec<_>>().join(", ");
         HistoryChange {
             kind: Kind::EndpointsChanged,
+            object: None,
             subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
             message: format!("endpoints of {service} in {cluster}: {counts}; {ready} of {all} are ready"),
         }

@@ -1,16 +1,90 @@
-//! History entries for the routes and TrafficPolicies that travel with exports.
+//! History entries for routes and policies.
+//!
+//! Agents report every change. The entries that commands yield here cover federation-wide objects of older agents, and objects that
+//! start or stop being federation-wide with their export.
 
-use super::{CommandChanges, Kind};
+use super::{CommandChanges, HistoryChange, Kind, truncated_list};
 use crate::problem::AffectedObject;
 use sealane_core::compute::{RoutingOwnerChange, routing_owner};
 use sealane_core::identity::ClusterId;
 use sealane_core::model::routing::FederatedObject;
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::State;
+use sealane_route::kind::ObjectKind;
+use sealane_route::redact::describe_difference;
+use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The most objects of one export that get an entry in one command. One more entry counts the rest.
 const MAX_ENTRIES_PER_EXPORT: usize = 20;
+
+/// What happened to a route or a policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObjectAction {
+    /// It was created.
+    Added,
+    /// Its fields changed.
+    Changed,
+    /// It was deleted.
+    Removed,
+}
+
+/// The parts of an entry about a route or a policy.
+#[derive(Debug, Clone, Copy)]
+pub struct ObjectChangeText<'a> {
+    /// The object's cluster.
+    pub cluster: &'a ClusterName,
+    /// What happened to the object.
+    pub action: ObjectAction,
+    /// The object's kind, such as `HTTPRoute`.
+    pub kind: &'a str,
+    /// The object's `namespace/name`.
+    pub name: &'a str,
+    /// The services that the object applies to.
+    pub services: &'a [ServiceKey],
+    /// The redacted difference.
+    pub details: &'a str,
+    /// Whether the object is federation-wide.
+    pub is_federated: bool,
+}
+
+impl ObjectChangeText<'_> {
+    /// Builds the entry. `state` says whether another cluster's federation-wide objects win.
+    #[must_use]
+    pub fn to_change(&self, state: &State) -> HistoryChange {
+        let ObjectChangeText { cluster, action, kind, name, services, details, is_federated } = *self;
+        let (verb, of_route, of_access_policy) = match action {
+            ObjectAction::Added => ("added", Kind::RouteAdded, Kind::AccessPolicyAdded),
+            ObjectAction::Changed => ("changed", Kind::RouteChanged, Kind::AccessPolicyChanged),
+            ObjectAction::Removed => ("removed", Kind::RouteRemoved, Kind::AccessPolicyRemoved),
+        };
+        let object = format!("{kind} {name}");
+        let mut message = format!("{cluster} {verb} {object}");
+        if !services.is_empty() {
+            message.extend([" for ", &truncated_list(services)]);
+        }
+        if !details.is_empty() {
+            message.extend([": ", details]);
+        }
+        if let [service] = services
+            && is_federated
+            && action != ObjectAction::Removed
+            && state.cluster_named(cluster).is_some_and(|own| state.shard(service, own.id).is_some())
+            && let Some(owner) = routing_owner(state, service).filter(|owner| owner.cluster.name != *cluster)
+        {
+            message.push_str(&format!(
+                "; it has no effect, because {} has the oldest export",
+                owner.cluster.name
+            ));
+        }
+        let subject = match services {
+            [service] => AffectedObject::Service(service.clone(), Some(cluster.clone())),
+            _ => AffectedObject::Cluster(cluster.clone()),
+        };
+        let kind = if ObjectKind::parse(kind).is_some() { of_route } else { of_access_policy };
+        HistoryChange { kind, subject, message, object: Some(object) }
+    }
+}
 
 type ObjectsByName<'a> = BTreeMap<(&'a str, &'a str), &'a FederatedObject>;
 
@@ -28,33 +102,35 @@ pub(super) fn describe_objects(
 ) {
     let Some(cluster) = after.clusters.get(&id).map(|cluster| &cluster.name) else { return };
     let (old, new) = (objects(before, service, id), objects(after, service, id));
-    let other_owner = routing_owner(after, service).filter(|owner| owner.cluster.id != id);
-    let note = other_owner.map_or_else(String::new, |owner| {
-        format!("; it has no effect, because {} has the oldest export", owner.cluster.name)
-    });
-    let name = |object: &FederatedObject| format!("{} {}/{}", object.kind, service.namespace, object.name);
-    let written = new.iter().filter_map(|(key, now)| {
-        let (name, summary) = (name(now), &now.summary);
-        let (kind, verb, previous) = match old.get(key) {
-            None => (Kind::RouteAdded, "added", String::new()),
-            Some(then) if then.spec == now.spec => return None,
-            Some(then) if then.summary == *summary => (Kind::RouteChanged, "changed", String::new()),
-            Some(then) => (Kind::RouteChanged, "changed", format!(" (before: {})", then.summary)),
+    let keys = new.keys().chain(old.keys().filter(|key| !new.contains_key(*key)));
+    let mut entries = keys.filter(|key| old.get(*key).map(|o| &o.spec) != new.get(*key).map(|o| &o.spec));
+    for key @ (kind, name) in entries.by_ref().take(MAX_ENTRIES_PER_EXPORT) {
+        let spec =
+            |object: &&FederatedObject| serde_json::from_str::<Value>(&object.spec).unwrap_or_default();
+        let (old, new) = (old.get(key).map(spec), new.get(key).map(spec));
+        let text = ObjectChangeText {
+            cluster,
+            action: match (&old, &new) {
+                (None, _) => ObjectAction::Added,
+                (_, None) => ObjectAction::Removed,
+                _ => ObjectAction::Changed,
+            },
+            kind,
+            name: &format!("{}/{name}", service.namespace),
+            services: std::slice::from_ref(service),
+            details: &describe_difference(old.as_ref(), new.as_ref()),
+            is_federated: true,
         };
-        Some((kind, format!("{cluster} {verb} {name} for {service}: {summary}{previous}{note}")))
-    });
-    let removed = old.iter().filter(|(key, _)| !new.contains_key(*key));
-    let removed = removed
-        .map(|(_, then)| (Kind::RouteRemoved, format!("{cluster} removed {} for {service}", name(then))));
-    let subject = || AffectedObject::Service(service.clone(), Some(cluster.clone()));
-    let mut entries = written.chain(removed);
-    for (kind, message) in entries.by_ref().take(MAX_ENTRIES_PER_EXPORT) {
-        described.push(kind, subject(), message);
+        described.changes.push(text.to_change(after));
     }
     let more = entries.count();
     if more > 0 {
         let message = format!("{cluster} changed {more} more routes or policies for {service}");
-        described.push(Kind::RouteChanged, subject(), message);
+        described.push(
+            Kind::RouteChanged,
+            AffectedObject::Service(service.clone(), Some(cluster.clone())),
+            message,
+        );
     }
 }
 

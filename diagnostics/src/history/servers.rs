@@ -57,6 +57,7 @@ pub fn leader_elected(server: ServerId, election: u64) -> HistoryChange {
 fn of(kind: Kind, server: ServerId, what: &str) -> HistoryChange {
     HistoryChange {
         kind,
+        object: None,
         subject: AffectedObject::Server(server),
         message: format!("server {server} {what}"),
     }

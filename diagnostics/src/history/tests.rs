@@ -67,27 +67,33 @@ fn export_and_endpoint_changes_are_recorded_with_author() {
 }
 
 #[test]
-fn route_changes_are_recorded_with_their_weights() {
+fn route_changes_are_recorded_with_old_and_new_values() {
     let mut world = TestFederation::of(&["east", "west"]);
     world.put("east", vec![put("shop/cart", http())]);
     world.put("west", vec![put("shop/cart", http())]);
-    let canary = |summary| put("shop/cart", routed(vec![federated("HTTPRoute", "canary", summary)]));
+    let canary = |timeout: &str| {
+        let mut route = federated("HTTPRoute", "canary", "");
+        route.spec = serde_json::json!({"rules": [{"timeouts": {"request": timeout}}]}).to_string().into();
+        put("shop/cart", routed(vec![route]))
+    };
     let mut write = |cluster, change| {
         let changes = world.write_described(cluster, vec![change]).changes;
         changes.iter().map(|change| format!("[{}] {}", change.kind, change.message)).collect::<Vec<_>>()
     };
     assert_eq!(
-        write("east", canary("v1 1")),
-        ["[route-added] east added HTTPRoute shop/canary for shop/cart: v1 1"]
+        write("east", canary("1s")),
+        ["[route-added] east added HTTPRoute shop/canary for shop/cart: rules[0]: {timeouts: {request: 1s}}"]
     );
     assert_eq!(
-        write("east", canary("v2 1")),
-        ["[route-changed] east changed HTTPRoute shop/canary for shop/cart: v2 1 (before: v1 1)"]
-    );
-    assert_eq!(
-        write("west", canary("v3 1")),
+        write("east", canary("2s")),
         [
-            "[route-added] west added HTTPRoute shop/canary for shop/cart: v3 1; it has no effect, because east has the \
+            "[route-changed] east changed HTTPRoute shop/canary for shop/cart: rules[0].timeouts.request: 1s -> 2s"
+        ]
+    );
+    assert_eq!(
+        write("west", canary("3s")),
+        [
+            "[route-added] west added HTTPRoute shop/canary for shop/cart: rules[0]: {timeouts: {request: 3s}}; it has no effect, because east has the \
           oldest export"
         ]
     );
@@ -95,7 +101,7 @@ fn route_changes_are_recorded_with_their_weights() {
         write("east", CatalogChange::RemoveExport { service: "shop/cart".parse().unwrap() }),
         [
             "[export-removed] east no longer exports shop/cart",
-            "[route-removed] east removed HTTPRoute shop/canary for shop/cart",
+            "[route-removed] east removed HTTPRoute shop/canary for shop/cart: rules[0]: {timeouts: {request: 2s}}",
             "[route-owner-changed] west now has the oldest export of shop/cart, so its routes and policies replace those \
              of east",
         ]

@@ -51,7 +51,12 @@ impl WithdrawnClusters {
                 }
                 _ => continue,
             };
-            changes.push(HistoryChange { kind, subject: AffectedObject::Cluster(name.clone()), message });
+            changes.push(HistoryChange {
+                kind,
+                object: None,
+                subject: AffectedObject::Cluster(name.clone()),
+                message,
+            });
         }
         changes
     }

@@ -9,7 +9,7 @@ use super::exports::ExportSurvey;
 use super::{AffectedObject, Code, DiagnosisInput, Problem};
 use super::{
     applications, certificates, clusters, error_rates, exports, foreign, gateways, imports, manifests,
-    networks, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
+    networks, refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
@@ -39,6 +39,7 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(error_rates::find(&context, &calls, &problems));
     problems.extend(foreign);
     problems.extend(undeclared_http::find(&context));
+    problems.extend(refused_clients::find(&context, &problems));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));
     problems

@@ -28,6 +28,7 @@ use sealane_federation_consensus::replica::Replica;
 use sealane_federation_consensus::transport::grpc::GrpcTransport;
 use sealane_proto::federation::v1::admin_server::AdminServer;
 use sealane_proto::federation::v1::catalog_server::CatalogServer;
+use sealane_proto::federation::v1::config_history_server::ConfigHistoryServer;
 use sealane_proto::federation::v1::discovery_server::DiscoveryServer;
 use sealane_proto::federation::v1::enroll_server::EnrollServer;
 use sealane_proto::peer::v1::peer_server::PeerServer;
@@ -176,6 +177,8 @@ pub async fn start_with(
         web.map(|config| web::open(config, serving.issuers.clone(), router.clone(), &stop)).transpose()?;
     let web_address = web.as_ref().and_then(HttpsListener::address);
     tasks.spawn(serving.history.clone().follow(serving.replica.clone(), stop.clone()));
+    serving.load_config_history().await?;
+    tasks.spawn(serving.clone().sync_config_history(stop.clone()));
     // A snapshot may be minutes old. Serve nobody whom the log has revoked since.
     serving.replica.replayed().await;
     if let Some(config) = bundles {
@@ -287,6 +290,7 @@ fn routes(serving: &ServerContext) -> tonic::service::Routes {
         EnrollServer::new(rpc::EnrollService::new(s())).max_decoding_message_size(64 * 1024),
     )
     .add_service(CatalogServer::new(rpc::CatalogService::new(s())).max_decoding_message_size(max))
+    .add_service(ConfigHistoryServer::new(rpc::ConfigHistoryService(s())).max_decoding_message_size(max))
     .add_service(DiscoveryServer::new(rpc::DiscoveryService::new(s())).max_decoding_message_size(max))
     .add_service(AdminServer::new(rpc::AdminService::new(s())).max_decoding_message_size(64 * 1024))
     .add_service(ServersServer::new(rpc::ServersService::new(s())).max_decoding_message_size(max))

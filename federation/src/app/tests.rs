@@ -11,6 +11,7 @@ mod members;
 mod pages;
 mod readmission;
 mod recovery;
+mod refusals;
 mod restore;
 mod routes;
 mod servers;

@@ -33,9 +33,16 @@ pub(crate) struct MergedHistory {
 }
 
 impl ServerContext {
+    /// Queries the whole history, including the changes of routes and policies that agents reported.
+    pub(crate) async fn query_history(&self, query: HistoryQuery) -> MergedHistory {
+        let (mut merged, ()) = tokio::join!(self.query_servers(query.clone()), self.refresh_config_history());
+        self.history.config().merge_into(&mut merged.page, &query, self.writer.clock().now());
+        merged
+    }
+
     /// Queries the server with the most complete history. Peers are asked if the local history does not cover the period, or
     /// if the query includes server events.
-    pub(crate) async fn query_history(&self, query: HistoryQuery) -> MergedHistory {
+    async fn query_servers(&self, query: HistoryQuery) -> MergedHistory {
         let since = |start: Option<Millis>| start.unwrap_or(Millis(u64::MAX));
         let own = since(self.history.complete_since());
         let (mut unresponsive, mut best): (_, Option<(Millis, ServerId)>) = (Vec::new(), None);
@@ -143,6 +150,7 @@ impl HistoryPage {
             what: remote.what,
             kind: remote.kind,
             name: remote.name,
+            object: remote.object,
             cluster: Some(remote.cluster).filter(|name| !name.is_empty()),
         };
         HistoryPage {
@@ -161,6 +169,7 @@ impl HistoryPage {
             what: entry.what,
             kind: entry.kind,
             name: entry.name,
+            object: entry.object,
             cluster: entry.cluster.unwrap_or_default(),
         };
         RememberReply {

@@ -2,6 +2,7 @@
 
 use super::ServerContext;
 use sealane_core::state::UserId;
+use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_trust::clock;
 use sealane_trust::svid::Svid;
 
@@ -19,6 +20,7 @@ impl ServerContext {
             }
             Some(_) => format!("this certificate of {user} was revoked, and the name has a newer one"),
         };
+        self.summaries.record_refusal(RefusedClient::User(user.to_string()), RefusalReason::Revoked, &cause);
         let command = user.role.subcommand();
         Err(format!("{cause}: an administrator can create a new context with `sealane {command} create`"))
     }

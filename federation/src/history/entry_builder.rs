@@ -43,6 +43,9 @@ pub struct HistoryLogEntry {
     /// The cluster of the changed object, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// The changed route or policy, such as `HTTPRoute shop/cart`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
 }
 
 /// The position up to which the history has been written.
@@ -237,6 +240,7 @@ impl HistoryLedger {
             kind: "server".to_owned(),
             name: self.server.to_string(),
             cluster: None,
+            object: None,
         });
     }
 
@@ -312,5 +316,6 @@ pub(crate) fn entry(revision: Revision, at: Millis, by: &str, change: HistoryCha
         kind,
         name,
         cluster,
+        object: change.object,
     }
 }

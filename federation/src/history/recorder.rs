@@ -90,6 +90,7 @@ impl HistoryWriter {
             *self.history.written() = HistoryReadState {
                 segments: segments.all(),
                 observed: segments.observed(),
+                service_changes: segments.service_changes.clone(),
                 complete_since,
                 retained_since,
             };

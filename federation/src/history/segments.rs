@@ -15,6 +15,7 @@ use super::HistoryQuery;
 use super::entry_builder::{GAP_CODE, HistoryLogEntry, HistoryWatermark};
 use super::server_events;
 use sealane_core::time::{Millis, Revision};
+use sealane_diagnostics::history::Kind;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -34,7 +35,7 @@ const DAY_MS: u64 = 86_400_000;
 /// Maximum total size of all history files.
 const MAX_TOTAL_BYTES: u64 = 64 << 20;
 /// The retention period of history entries.
-const RETENTION_PERIOD_MS: u64 = 7 * DAY_MS;
+pub(super) const RETENTION_PERIOD_MS: u64 = 7 * DAY_MS;
 /// The maximum delay between an endpoint change and the write of its aggregated entry.
 const MAX_AGGREGATE_DELAY_MS: u64 = 2 * 60_000;
 
@@ -55,6 +56,8 @@ pub(super) struct HistorySegments {
     last: Option<File>,
     /// The latest server events (starts, losses, elections) that this server observed.
     observed: Arc<Vec<HistoryLogEntry>>,
+    /// The latest changes of exports and of their routes.
+    pub(super) service_changes: Arc<Vec<HistoryLogEntry>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -92,6 +95,7 @@ impl HistorySegments {
             all: all.into(),
             last: None,
             observed: Arc::default(),
+            service_changes: Arc::default(),
         };
         let mark = segments.recover()?;
         Ok((segments, mark))
@@ -116,7 +120,7 @@ impl HistorySegments {
             while let Some((line, end)) = line(&bytes, at) {
                 at = end;
                 match line {
-                    HistoryLine::Entry(entry) => cache_observation(&mut self.observed, &entry),
+                    HistoryLine::Entry(entry) => cache(&mut self.observed, &mut self.service_changes, &entry),
                     HistoryLine::Mark { revision, at, complete_since } => {
                         let revision = revision.parse().unwrap_or_default();
                         mark = Some(HistoryWatermark {
@@ -182,7 +186,7 @@ impl HistorySegments {
             return Err(error);
         }
         segment.bytes += text.len() as u64;
-        entries.iter().for_each(|entry| cache_observation(&mut self.observed, entry));
+        entries.iter().for_each(|entry| cache(&mut self.observed, &mut self.service_changes, entry));
         self.prune(mark.at);
         Ok(())
     }
@@ -240,13 +244,21 @@ impl HistorySegments {
     }
 }
 
-/// Caches an entry in memory if it is an observed server event.
-fn cache_observation(latest: &mut Arc<Vec<HistoryLogEntry>>, entry: &HistoryLogEntry) {
-    if entry.is_observed() {
-        let latest = Arc::make_mut(latest);
-        latest.drain(..latest.len().saturating_sub(server_events::MAX_CACHED_OBSERVATIONS - 1));
-        latest.push(entry.clone());
-    }
+/// Caches an entry in memory if it is an observed server event, or a change of a service's configuration.
+fn cache(
+    observed: &mut Arc<Vec<HistoryLogEntry>>,
+    service_changes: &mut Arc<Vec<HistoryLogEntry>>,
+    entry: &HistoryLogEntry,
+) {
+    let latest = if entry.is_observed() {
+        Arc::make_mut(observed)
+    } else if Kind::SERVICE_CONFIGURATION.iter().any(|kind| entry.is(*kind)) {
+        Arc::make_mut(service_changes)
+    } else {
+        return;
+    };
+    latest.drain(..latest.len().saturating_sub(server_events::MAX_CACHED_OBSERVATIONS - 1));
+    latest.push(entry.clone());
 }
 
 /// Reads the matching entries in order, and whether the limit cut off earlier ones.

@@ -22,7 +22,7 @@ impl HistoryLogEntry {
         Kind::OBSERVED.iter().any(|kind| self.is(*kind))
     }
 
-    fn is(&self, kind: Kind) -> bool {
+    pub(super) fn is(&self, kind: Kind) -> bool {
         self.code == kind.as_str()
     }
 }
@@ -90,7 +90,12 @@ mod tests {
     }
 
     fn of_1(kind: Kind) -> HistoryChange {
-        HistoryChange { kind, subject: AffectedObject::Server(ServerId(1)), message: kind.to_string() }
+        HistoryChange {
+            kind,
+            object: None,
+            subject: AffectedObject::Server(ServerId(1)),
+            message: kind.to_string(),
+        }
     }
 
     #[test]

@@ -50,6 +50,7 @@ fn entry(n: u64) -> HistoryLogEntry {
         kind: "cluster".to_owned(),
         name: format!("c{n}"),
         cluster: None,
+        object: None,
     }
 }
 

@@ -93,7 +93,7 @@ impl EventFeed {
             // Set `checked_at` before checking for problems, so that a subscriber that disconnects midway does not cause the
             // next subscriber to repeat the check at once.
             found.checked_at = Some(Instant::now());
-            found.put(problems::all(serving, None).await.iter().map(problems::to_api_problem).collect());
+            found.put(problems::to_api_problems(serving, &problems::all(serving, None).await));
         }
         found.event.clone()
     }

@@ -83,7 +83,7 @@ fn parse_since(text: &str, now: Millis) -> Result<Millis, ApiErrorResponse> {
     })
 }
 
-fn entry(entry: HistoryLogEntry) -> HistoryEntry {
+pub(super) fn entry(entry: HistoryLogEntry) -> HistoryEntry {
     HistoryEntry {
         revision: entry.revision,
         at: rfc3339(Millis(entry.at)),

@@ -5,6 +5,7 @@
 //! problem began.
 
 mod gauges;
+mod last_change;
 
 use super::{ApiCaller, ApiJson, ReadContext, openapi};
 use crate::context::ServerContext;
@@ -170,7 +171,7 @@ pub(super) async fn problems(who: ApiCaller, reading: ReadContext) -> ApiJson<ap
     let (problems, collected) = problems_with_input(&reading.serving, who.certificate()).await;
     ApiJson(api::Problems {
         freshness: reading.freshness,
-        problems: problems.iter().map(to_api_problem).collect(),
+        problems: to_api_problems(&reading.serving, &problems),
         unanswered: unanswered(&collected),
     })
 }
@@ -179,8 +180,15 @@ pub(super) fn unanswered(collected: &CollectedObservations) -> Vec<u64> {
     collected.unresponsive.iter().map(|id| id.0).collect()
 }
 
-/// Converts a problem for the API.
-pub(crate) fn to_api_problem(problem: &Problem) -> api::Problem {
+/// Converts problems for the API, each with its last change.
+pub(super) fn to_api_problems(serving: &ServerContext, problems: &[Problem]) -> Vec<api::Problem> {
+    problems
+        .iter()
+        .map(|problem| last_change::with_last_change(&serving.history, to_api_problem(problem)))
+        .collect()
+}
+
+fn to_api_problem(problem: &Problem) -> api::Problem {
     api::Problem {
         code: problem.code.to_string(),
         severity: match problem.severity {

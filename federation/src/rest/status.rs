@@ -1,7 +1,7 @@
 //! `/status` and `/servers`: the federation's summary and its server list.
 
 use super::cluster::standing;
-use super::problems::{CLOCK_SKEW_WINDOW_MS, clock_offset, problems_with_input, to_api_problem, unanswered};
+use super::problems::{CLOCK_SKEW_WINDOW_MS, clock_offset, problems_with_input, to_api_problems, unanswered};
 use super::{ApiCaller, ApiJson, ReadContext, count, foreign};
 use crate::identity::expiry;
 use crate::summaries::CollectedObservations;
@@ -54,7 +54,7 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
             .collect(),
         services: count(reading.state.service_index.count),
         warnings,
-        problems: found.iter().map(to_api_problem).collect(),
+        problems: to_api_problems(&reading.serving, &found),
         foreign_meshes: foreign::reports(&reading, &collected)
             .filter(|(_, report)| report.kind == ForeignKind::Mesh)
             .map(foreign::to_api)

@@ -225,7 +225,7 @@ impl ActiveTap {
             self.is_recorded = true;
             let subject = AffectedObject::Service(self.service.clone(), None);
             let message = format!("the requests of {} were tapped", self.service);
-            let change = HistoryChange { kind: Kind::TapStarted, subject, message };
+            let change = HistoryChange { kind: Kind::TapStarted, object: None, subject, message };
             self.serving.observe_as(&format!("administrator {}", self.by), [change]);
         }
         events.sort_by_key(|(at_ms, _)| *at_ms);

@@ -342,6 +342,7 @@ impl Admin for AdminService {
         };
         let change = HistoryChange {
             kind: HistoryKind::LeaseExpiryConfirmed,
+            object: None,
             subject: AffectedObject::Federation,
             message: format!("the silent clusters were confirmed as down (leases to expire: {lapsed})"),
         };

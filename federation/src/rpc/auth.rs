@@ -5,6 +5,7 @@ use prost::Message;
 use sealane_core::identity::{ClusterId, Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::state::{State, TokenScope};
+use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 use sealane_runtime::acceptor::PeerIdentity;
@@ -104,11 +105,12 @@ impl ServerContext {
         let state = &machine.1.state;
         match state.clusters.get(&id) {
             Some(cluster) if cluster.name == *name && cluster.is_generation_revoked(generation) => {
-                Err(Status::permission_denied(format!(
+                let status = Status::permission_denied(format!(
                     "this agent has an old copy of the identity of cluster {name}, which was revoked when \
                      {name} was readmitted with a join token. Stop this agent, or start it with the newer \
                      identity"
-                )))
+                ));
+                Err(self.refuse_agent(name, RefusalReason::Removed, status))
             }
             Some(cluster) if cluster.name == *name => {
                 Ok(AuthenticatedAgent { id, name: name.clone(), generation })
@@ -120,7 +122,9 @@ impl ServerContext {
                 let message = format!(
                     "cluster {name} was removed from the federation; it needs a new token to join again"
                 );
-                Err(self.removal_status(&AuthenticatedAgent { id, name: name.clone(), generation }, message))
+                let status =
+                    self.removal_status(&AuthenticatedAgent { id, name: name.clone(), generation }, message);
+                Err(self.refuse_agent(name, RefusalReason::Removed, status))
             }
         }
     }
@@ -174,7 +178,15 @@ impl ServerContext {
     pub(crate) fn server<T>(&self, request: &Request<T>) -> Result<ServerId, Status> {
         match self.principal(request)? {
             (Principal::Server(id), _) if is_member_server(&self.replica.state().1.state, id) => Ok(id),
-            (Principal::Server(id), _) => Err(removed(id)),
+            (Principal::Server(id), _) => {
+                let status = removed(id);
+                self.summaries.record_refusal(
+                    RefusedClient::Server(id),
+                    RefusalReason::Removed,
+                    status.message(),
+                );
+                Err(status)
+            }
             _ => Err(Status::permission_denied("only a federation server may do this")),
         }
     }

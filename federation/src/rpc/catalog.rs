@@ -6,6 +6,7 @@ use crate::context::ServerContext;
 use crate::metrics::RpcKind;
 use sealane_core::command::Action;
 use sealane_core::identity::{ClusterId, SessionId};
+use sealane_diagnostics::problem::RefusalReason;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::catalog_server::Catalog;
 use tokio::sync::mpsc;
@@ -40,7 +41,10 @@ impl Catalog for CatalogService {
         request: Request<Streaming<pb::ExportRequest>>,
     ) -> Result<Response<Self::ExportStream>, Status> {
         let agent = self.serving.agent(&request)?;
-        let stream_permit = self.streams.acquire(&agent)?;
+        let stream_permit = self
+            .streams
+            .acquire(&agent)
+            .map_err(|status| self.serving.refuse_agent(&agent.name, RefusalReason::StreamLimit, status))?;
         let (answers, stream) = mpsc::channel(REPLY_BUFFER_SIZE);
         let serving = self.serving.clone();
         let guard = serving.metrics.stream(RpcKind::Export);

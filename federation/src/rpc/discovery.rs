@@ -17,6 +17,7 @@ use crate::summaries::AgentConnection;
 use futures::StreamExt;
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
+use sealane_diagnostics::problem::RefusalReason;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::discovery_server::Discovery;
@@ -72,7 +73,10 @@ impl Discovery for DiscoveryService {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let agent = self.serving.agent(&request)?;
-        let stream_permit = self.streams.acquire(&agent)?;
+        let stream_permit = self
+            .streams
+            .acquire(&agent)
+            .map_err(|status| self.serving.refuse_agent(&agent.name, RefusalReason::StreamLimit, status))?;
         // Buffer only one delta. The next is built only after the client's stream has taken the previous one.
         let (answers, stream) = mpsc::channel(1);
         let serving = self.serving.clone();
@@ -96,6 +100,13 @@ impl Discovery for DiscoveryService {
                     if let Err(status) = ended {
                         tracing::info!(%cluster, reason = status.message(), "watch stream ended");
                         serving.metrics.error(RpcKind::Watch);
+                        // The agent reports errors of its export stream itself, but it needs this stream for that.
+                        let status = match status.code() {
+                            tonic::Code::InvalidArgument | tonic::Code::FailedPrecondition | tonic::Code::OutOfRange => {
+                                serving.refuse_agent(&cluster, RefusalReason::Protocol, status)
+                            }
+                            _ => status,
+                        };
                         // Give up on sending the status if the client has stopped reading.
                         let _ = timeout(PROGRESS_INTERVAL, answers.send(Err(status))).await;
                     }

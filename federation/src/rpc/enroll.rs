@@ -17,6 +17,7 @@ use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::reply::{JoinOutcome, Reply};
 use sealane_core::state::TokenScope;
 use sealane_core::time::Millis;
+use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::enroll_server::Enroll;
@@ -73,6 +74,20 @@ impl EnrollService {
         })
     }
 
+    /// Records for `sealane status` that the holder of a genuine join token gets this error, and returns it.
+    fn refuse_join(&self, scope: &TokenScope, status: Status) -> Status {
+        let client = match scope {
+            TokenScope::Cluster { name, .. } => RefusedClient::Agent(name.clone()),
+            TokenScope::Server { id } => RefusedClient::Server(*id),
+            TokenScope::Member { id } => match self.serving.state().clusters.get(id) {
+                Some(cluster) => RefusedClient::Agent(cluster.name.clone()),
+                None => return status,
+            },
+        };
+        self.serving.summaries.record_refusal(client, RefusalReason::Join, status.message());
+        status
+    }
+
     async fn handle_join(&self, source: IpAddr, request: pb::JoinRequest) -> Result<pb::JoinReply, Status> {
         self.check_rate_limit(source)?;
         if let Some(projected_token) = &request.projected {
@@ -103,7 +118,7 @@ impl EnrollService {
                 tracing::info!(server = %id, "admitted a server");
                 self.server(&csr, id)
             }
-            Reply::Refused(refusal) => Err(refused(&refusal)),
+            Reply::Refused(refusal) => Err(self.refuse_join(&scope, refused(&refusal))),
             _ => Err(unexpected()),
         }
     }
@@ -117,6 +132,7 @@ impl EnrollService {
         let csr = parse(csr)?;
         let oidc::VerifiedIssuerToken { proof, id: token } =
             self.verify_issuer_token(source, projected_token).await?;
+        let cluster = proof.cluster.clone();
         let validity = self.validity();
         let action =
             Action::JoinByIssuer { proof, key: csr.public_key_hash(), not_after: validity.not_after };
@@ -133,7 +149,7 @@ impl EnrollService {
             }
             Reply::Refused(refusal) => {
                 tracing::warn!(cluster = projected_token.cluster, %source, token, reason = %refusal, "rejected a join attempt");
-                Err(refused(&refusal))
+                Err(self.serving.refuse_agent(&cluster, RefusalReason::Join, refused(&refusal)))
             }
             _ => Err(unexpected()),
         }

@@ -4,6 +4,7 @@ use super::SummaryService;
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::ClusterId;
 use sealane_core::time::Revision;
+use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as pb;
 use std::time::Instant;
@@ -43,11 +44,19 @@ impl AgentConnection {
     pub(crate) fn on_summary(&mut self, summary: pb::Summary) {
         match ClusterHealthSummary::from_wire(summary) {
             Ok(summary) => self.summaries.put(self.cluster, self.number, summary),
-            Err(error) if !self.warned => {
-                self.warned = true;
-                tracing::warn!(cluster = %self.cluster, %error, "ignored an agent's summary of its cluster");
+            Err(error) => {
+                if !std::mem::replace(&mut self.warned, true) {
+                    tracing::warn!(cluster = %self.cluster, %error, "ignored an agent's summary of its cluster");
+                }
+                let machine = self.summaries.0.parts.replica.state();
+                if let Some(cluster) = machine.1.state.clusters.get(&self.cluster) {
+                    let (client, message) = (
+                        RefusedClient::Agent(cluster.name.clone()),
+                        format!("its summary is invalid: {error}"),
+                    );
+                    self.summaries.record_refusal(client, RefusalReason::InvalidReport, &message);
+                }
             }
-            Err(_) => {}
         }
     }
 

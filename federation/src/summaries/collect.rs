@@ -231,7 +231,14 @@ impl SummaryService {
     }
 
     fn own_health(&self, raft: &RaftStatus, clock_ms: Option<i64>, disk: DiskSpace) -> ServerHealthReport {
-        server_health::local_health(raft, &self.0.parts.pki, clock_ms, disk, self.0.lock_ui_error().clone())
+        server_health::local_health(
+            raft,
+            &self.0.parts.pki,
+            clock_ms,
+            disk,
+            self.0.lock_ui_error().clone(),
+            self.recent_refusals(),
+        )
     }
 
     async fn collect_from(

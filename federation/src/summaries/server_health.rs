@@ -1,8 +1,9 @@
 //! A server's report on its own health.
 
+use super::refusals;
 use crate::identity::pki::ServerPki;
 use sealane_core::time::Millis;
-use sealane_diagnostics::problem::ServerHealthReport;
+use sealane_diagnostics::problem::{ClientRefusal, ServerHealthReport};
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;
 use sealane_trust::clock;
@@ -28,6 +29,7 @@ pub(super) fn local_health(
     clock_ms: Option<i64>,
     disk: DiskSpace,
     ui_error: Option<String>,
+    refusals: Vec<ClientRefusal>,
 ) -> ServerHealthReport {
     ServerHealthReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -41,6 +43,7 @@ pub(super) fn local_health(
         certificate_ttl_ms: clock::millis(pki.ttl),
         ui_error,
         rotating_since: pki.lineage.rotating_since(),
+        refusals,
     }
 }
 
@@ -57,6 +60,7 @@ pub(super) fn to_wire(health: ServerHealthReport) -> pb::ServerHealth {
         certificate_ttl_ms: health.certificate_ttl_ms,
         pages_closed: health.ui_error.unwrap_or_default(),
         rotating_since_ms: health.rotating_since.map(|since| since.0),
+        refusals: health.refusals.into_iter().map(refusals::to_wire).collect(),
     }
 }
 
@@ -73,6 +77,7 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> ServerHealthReport {
         certificate_ttl_ms: health.certificate_ttl_ms,
         ui_error: Some(health.pages_closed).filter(|why| !why.is_empty()),
         rotating_since: health.rotating_since_ms.map(Millis),
+        refusals: health.refusals.into_iter().filter_map(refusals::from_wire).collect(),
     }
 }
 
@@ -159,6 +164,7 @@ mod tests {
             certificate_ttl_ms: 5,
             ui_error: Some("no key".to_owned()),
             rotating_since: Some(Millis(6)),
+            refusals: Vec::new(),
         };
         assert_eq!(from_wire(to_wire(health.clone())), health);
         let well = ServerHealthReport { disk_full: None, ui_error: None, ..health };

@@ -166,7 +166,10 @@ fn problem(problem: &Problem) -> CheckResult {
         Severity::Notice | Severity::Warning => CheckOutcome::Warning,
         Severity::Error => CheckOutcome::Failed,
     };
-    let found = format!("{}: {}", problem.subject, problem.message);
+    let mut found = format!("{}: {}", problem.subject, problem.message);
+    if let Some(change) = sealane_client::problems::last_change(problem, sealane_trust::clock::now()) {
+        found.push_str(&format!("; last change at {change}"));
+    }
     // A newer server may report problem codes that this CLI cannot explain.
     let more = match Code::from_name(&problem.code) {
         Some(code) => format!(" (more: `sealane problem {code}`)"),

@@ -5,6 +5,7 @@ use crate::identity::jwks::JwksSource;
 use sealane_core::command::IssuerTokenProof;
 use sealane_core::name::ClusterName;
 use sealane_core::state::{Admission, IssuerKey, TokenIssuer};
+use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use sealane_trust::oidc::{ExpectedClaims, JwtError, UnverifiedJwt};
@@ -35,6 +36,13 @@ impl EnrollService {
         };
         let token = UnverifiedJwt::parse(&projected.token).map_err(refuse)?;
         let admission = self.admission(&name).await?;
+        // The client is still anonymous, so `sealane status` gets none of its text, and nothing about a member.
+        let record = |message: &str| {
+            if self.serving.state().cluster_named(&name).is_none() {
+                let client = RefusedClient::Agent(name.clone());
+                self.serving.summaries.record_refusal(client, RefusalReason::UnverifiedToken, message);
+            }
+        };
         let fetched;
         let keys: &[IssuerKey] = match &admission.issuer {
             TokenIssuer::Keys { keys, .. } => keys,
@@ -42,7 +50,9 @@ impl EnrollService {
                 let source = JwksSource { url: url.to_string(), authorities: authorities.clone() };
                 let issuers = &self.serving.issuers;
                 let found = issuers.keys(&source, |keys| token.has_candidate_key(keys)).await;
-                fetched = found.map_err(|e| Status::unavailable(e.to_string()))?;
+                fetched = found
+                    .inspect_err(|_| record("the keys of its issuer cannot be fetched"))
+                    .map_err(|e| Status::unavailable(e.to_string()))?;
                 &fetched
             }
         };
@@ -53,7 +63,10 @@ impl EnrollService {
             audience: &audience,
             now: self.serving.writer.clock().now(),
         };
-        let claims = token.verify(keys, &expected).map_err(refuse)?;
+        let claims = token
+            .verify(keys, &expected)
+            .inspect_err(|_| record("its token is not valid for the added cluster"))
+            .map_err(refuse)?;
         let (admission, expires) = (admission.put, claims.expires);
         let proof = IssuerTokenProof { cluster: name.clone(), admission, token: token.hash(), expires, uid };
         Ok(VerifiedIssuerToken { proof, id: claims.id.unwrap_or_default() })

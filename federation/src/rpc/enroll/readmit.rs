@@ -29,13 +29,14 @@ impl EnrollService {
         let secret: [u8; 32] = field::hash(&request.secret, "secret").map_err(|e| invalid(&e))?;
         let (csr, secret_hash) = (parse(&request.csr)?, sha256(&secret));
         let token = self.serving.pki.lineage.token_key(secret_hash);
-        self.scope(&token).await?;
+        let scope = self.scope(&token).await?;
         let signed = SignedStatement {
             statement: [&secret_hash[..], &request.csr].concat(),
             signature: request.signature,
             chain: request.chain.into_iter().map(CertificateDer::from).collect(),
         };
-        let (name, former) = self.verify_previous_key(&signed)?;
+        let (name, former) =
+            self.verify_previous_key(&signed).map_err(|status| self.refuse_join(&scope, status))?;
         let (validity, key) = (self.validity(), csr.public_key_hash());
         let action = Action::Readmit { token, former, key, not_after: validity.not_after };
         let written = self.serving.writer.write(None, action).await?;
@@ -50,7 +51,7 @@ impl EnrollService {
             }
             Reply::Refused(refusal) => {
                 tracing::warn!(cluster = %name, %source, reason = %refusal, "rejected a cluster's readmission");
-                Err(refused(&refusal))
+                Err(self.refuse_join(&scope, refused(&refusal)))
             }
             _ => Err(unexpected()),
         }
