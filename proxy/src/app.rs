@@ -111,7 +111,7 @@ async fn linger(drain: &Drain, time: Duration, signal: impl Future<Output = ()>)
         return;
     }
     drain.leave();
-    tracing::info!(linger = ?time, "stopping: still accepting connections during --linger");
+    tracing::info!(linger_ms = time.as_millis(), "stopping: still accepting connections during --linger");
     tokio::select! {
         () = tokio::time::sleep(time) => {}
         () = signal => {}
@@ -388,7 +388,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         background.spawn(syn_check::serve(Arc::clone(&context)));
         supervisor.set_ready();
     }
-    tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
+    tracing::info!(role = %args.role.as_str(), inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
 }
 

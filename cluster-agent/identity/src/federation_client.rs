@@ -100,7 +100,7 @@ impl FederationClient {
             return;
         }
         if servers != current.membership.servers {
-            tracing::info!(?servers, "the federation's servers changed");
+            tracing::info!(servers = %servers.join(","), "the federation's servers changed");
         }
         (current.membership.servers, current.servers_revision) = (servers, revision);
     }

@@ -216,7 +216,7 @@ async fn discover_with_retry(
                 let fields = capabilities.missing.names();
                 if !fields.is_empty() {
                     tracing::warn!(
-                        ?fields,
+                        fields = %fields.join(","),
                         "the installed ServiceImport CRD lacks these fields: the agent omits them"
                     );
                 }
@@ -379,8 +379,10 @@ impl KubernetesSink {
                 SinkWakeup::DiscoveryDone(Ok(found)) if !found.matches(&self.plan_context) => {
                     let (before, now) = (self.plan_context.versions, found.versions);
                     tracing::warn!(
-                        ?before,
-                        ?now,
+                        imports_before = before.imports,
+                        exports_before = before.exports,
+                        imports = now.imports,
+                        exports = now.exports,
                         "the API server's served versions changed: relisting all objects"
                     );
                     break;

@@ -32,9 +32,9 @@ impl Agent {
             return;
         }
         let addresses: Vec<SocketAddr> = sockets.iter().map(dns::DnsSockets::address).collect();
-        let listen = addresses.iter().map(ToString::to_string).collect();
+        let listen: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        tracing::info!(addresses = %listen.join(","), "serving DNS for clusterset.local");
         self.channels.dns.send_replace(Some(dns::DnsReport { listen, known: false, imports: 0 }));
-        tracing::info!(?addresses, "serving DNS for clusterset.local");
         let zone = watch::Sender::new(None);
         let server = dns::DnsServer { zone: zone.subscribe(), metrics: self.metrics.dns.clone() };
         for sockets in sockets {

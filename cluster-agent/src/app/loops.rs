@@ -20,6 +20,7 @@ use sealane_agent_sink::SinkStatus;
 use sealane_agent_sink::files::{self, DesiredFiles, OutputWriter};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::reply::Refusal;
+use sealane_core::state::LaneVerdict;
 use sealane_runtime::write_throttle::WriteThrottle;
 use sealane_trust::clock;
 use sealane_trust::tls::TlsIdentity;
@@ -341,8 +342,13 @@ pub(super) async fn run_lane_tracker(
             }
         };
         for t in &transitions {
+            let verdict = match t.verdict {
+                Some(LaneVerdict::Up) => "up",
+                Some(LaneVerdict::Down) => "down",
+                None => "unknown",
+            };
             tracing::info!(
-                cluster = %t.cluster, verdict = ?t.verdict, rtt_us = t.rtt_us,
+                cluster = %t.cluster, %verdict, rtt_us = t.rtt_us,
                 "lane verdict changed"
             );
             metrics.lane_transitions.inc();

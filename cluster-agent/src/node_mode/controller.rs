@@ -111,7 +111,8 @@ impl NodeModeController {
                         NodeProxyInstallation::Absent
                     };
                     if now != self.installation() {
-                        tracing::info!(installation = ?now, "the node proxy's DaemonSet changed");
+                        let installed = now == NodeProxyInstallation::Present;
+                        tracing::info!(installed, "the node proxy's DaemonSet changed");
                         self.set_installation(now);
                     }
                 }

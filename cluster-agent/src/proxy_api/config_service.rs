@@ -363,7 +363,11 @@ impl ConfigService {
     ) {
         let reporter = ProbeReporterId(proxy.id);
         let is_gateway = matches!(proxy.role, ProxyConfigRole::Gateway);
-        tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, role = ?proxy.role, "proxy connected");
+        let (role, pod) = match &proxy.role {
+            ProxyConfigRole::Gateway => ("gateway", None),
+            ProxyConfigRole::Sidecar(pod) => ("sidecar", pod.as_ref().map(tracing::field::display)),
+        };
+        tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, %role, pod, "proxy connected");
         let process = format!("{} {}", proxy.spiffe_id, proxy.inbound_address);
         self.connection_stats.connected(proxy.id, &process);
         if is_gateway {

@@ -135,13 +135,14 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
             }
             UplinkError::SessionHeld(by) => {
                 tracing::warn!(
-                    %instance, reason = by, retry_in = ?pause,
+                    %instance, reason = by, retry_in_ms = pause.as_millis(),
                     "another agent of this cluster has the session with the federation"
                 );
             }
             UplinkError::OtherCluster(reason) => {
                 tracing::error!(
-                    reason, retry_in = ?pause,
+                    reason,
+                    retry_in_ms = pause.as_millis(),
                     "another Kubernetes cluster is a member of the federation under this name"
                 );
             }
@@ -150,7 +151,7 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
             }
             _ => {
                 tracing::info!(
-                    error = %error, retry_in = ?pause,
+                    error = %error, retry_in_ms = pause.as_millis(),
                     "the export stream to the federation ended: retrying"
                 )
             }

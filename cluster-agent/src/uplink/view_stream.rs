@@ -177,7 +177,7 @@ pub async fn run_view_stream(inner: ViewWatchLoop, stop: CancellationToken) {
             }
             _ => {
                 tracing::info!(
-                    error = %error, retry_in = ?pause,
+                    error = %error, retry_in_ms = pause.as_millis(),
                     "the import stream from the federation ended: retrying"
                 )
             }

@@ -233,13 +233,15 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         self.shared.status.send_if_modified(|published| {
             let turned = published.differs_notably(status);
             if turned {
+                let list =
+                    |ids: &[ServerId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
                 tracing::info!(
                     server = %status.id,
-                    role = ?status.role,
+                    role = %status.role.as_str(),
                     term = status.term,
                     leader = status.leader.map(|l| l.0),
-                    voters = ?status.voters,
-                    learners = ?status.learners,
+                    voters = %list(&status.voters),
+                    learners = %list(&status.learners),
                     full = status.disk_full,
                     "the raft role, leader or members changed"
                 );

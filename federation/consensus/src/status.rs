@@ -21,6 +21,17 @@ pub enum RaftRole {
     Leader,
 }
 
+impl RaftRole {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            RaftRole::Follower => "follower",
+            RaftRole::PreCandidate => "pre-candidate",
+            RaftRole::Candidate => "candidate",
+            RaftRole::Leader => "leader",
+        }
+    }
+}
+
 /// A server's replication progress, as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerProgress {

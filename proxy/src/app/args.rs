@@ -187,6 +187,13 @@ pub(crate) enum Role {
 }
 
 impl Role {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Role::Sidecar => "sidecar",
+            Role::Gateway => "gateway",
+        }
+    }
+
     /// Rejects a gateway identity for a sidecar, and any other identity for a gateway. The agent would send no configuration
     /// for either.
     ///

@@ -16,9 +16,11 @@ pub(super) enum ConnectionPhase {
 }
 
 /// The connection limit that was reached: in total, or for one source address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ConnectionLimitError {
+    #[error("too many connections in total")]
     Connections,
+    #[error("too many connections from this address")]
     Source,
 }
 

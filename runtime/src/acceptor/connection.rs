@@ -107,8 +107,8 @@ pub(super) async fn serve<H, F>(
     } else {
         ConnectionPhase::Verified
     };
-    if let Err(full) = slot.promote(phase) {
-        tracing::warn!(%remote, ?full, "connection limit reached: refused a connection");
+    if let Err(reason) = slot.promote(phase) {
+        tracing::warn!(%remote, %reason, "connection limit reached: refused a connection");
         return;
     }
     let (peer, drain) = (accepted.peer.clone(), accepted.drain.clone());

@@ -294,7 +294,7 @@ impl SinkReconciler {
                     let foreign = &mut self.feedback.entry(service.clone()).or_default().foreign;
                     if foreign.get(&key) != Some(&writers) {
                         tracing::warn!(
-                            object = %key, ?writers,
+                            object = %key, writers = %writers.join(","),
                             "cannot write this object: an object with this name exists that Sealane does not manage"
                         );
                         foreign.insert(key, writers);
@@ -367,7 +367,8 @@ impl SinkReconciler {
         if now.duration_since(since) < ADDRESS_RELEASE_GRACE_PERIOD {
             return Some(format!("the address of the import {service} is not free yet"));
         }
-        tracing::warn!(%service, ?addresses, "another Service took the addresses of an import");
+        let taken: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        tracing::warn!(%service, addresses = %taken.join(","), "another Service took the addresses of an import");
         self.feedback.entry(service.clone()).or_default().taken_addresses = Some(addresses);
         self.dirty.insert(service.clone());
         None
