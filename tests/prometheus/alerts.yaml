@@ -125,7 +125,7 @@ tests:
               description: >-
                 The application is there, but takes no connection in time, or does not answer. It may hang, or have too few threads.
               runbook_url: docs/troubleshoot/problems.md#application-hangs
-  - name: server errors of HTTP and of gRPC count, and client errors do not
+  - name: without the label outcome, server errors of HTTP and of gRPC count, and client errors do not
     interval: 30s
     input_series:
       - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="200"}', values: 0+80x30}
@@ -138,6 +138,32 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, code: high-error-rate, backend: shop/cart}
             exp_annotations:
-              summary: shop/cart responds to 20% of its requests with a server error
+              summary: 20% of the requests to shop/cart fail
               description: "`sealane status` names the pods, and `sealane tap` shows the requests."
               runbook_url: docs/troubleshoot/problems.md#high-error-rate
+  - name: failures and refusals have their own alerts, and cancellations have none
+    interval: 30s
+    input_series:
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="200",outcome="success"}', values: 0+10x40}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="0",outcome="failure"}', values: 0+10x40}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="0",outcome="cancelled"}', values: 0+10x40}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/poll",status="200",outcome="success"}', values: 0+10x40}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/poll",status="0",outcome="cancelled"}', values: 0+10x40}
+      - {series: 'sealane_proxy_requests_total{direction="outbound",backend="shop/pay",status="404",outcome="refused"}', values: 0+10x40}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: SealaneServiceErrorRate
+        exp_alerts:
+          - exp_labels: {severity: warning, code: high-error-rate, backend: shop/cart}
+            exp_annotations:
+              summary: 50% of the requests to shop/cart fail
+              description: "`sealane status` names the pods, and `sealane tap` shows the requests."
+              runbook_url: docs/troubleshoot/problems.md#high-error-rate
+      - eval_time: 15m
+        alertname: SealaneServiceRefusalRate
+        exp_alerts:
+          - exp_labels: {severity: warning, code: calls-fail, backend: shop/pay}
+            exp_annotations:
+              summary: The mesh refuses 100% of the requests to shop/pay
+              description: An AccessPolicy or a rate limit refuses them, or no rule of a route matches. `sealane status` names the cause.
+              runbook_url: docs/troubleshoot/problems.md#calls-fail

@@ -4,7 +4,7 @@
 //! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
 //! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
 //! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, Flagger `tests/flagger`, the OpenTelemetry
-//! Collector `tests/otelcol`, the go-spiffe workload `tests/spiffe`, and SPIRE `tests/spire`.
+//! Collector `tests/otelcol`, Argo Rollouts `tests/argo-rollouts`, the go-spiffe workload `tests/spiffe`, and SPIRE `tests/spire`.
 
 mod build;
 
@@ -40,6 +40,8 @@ enum GoModule {
     GatewayApi,
     /// The Go module in `tests/flagger`.
     Flagger,
+    /// The Go module in `tests/argo-rollouts`.
+    ArgoRollouts,
     /// The Go module in `tests/otelcol`.
     Collector,
     /// The Go module in `tests/spiffe`.
@@ -180,6 +182,9 @@ pub static OTEL_COLLECTOR: GoTool =
 /// Flagger, the controller for canary releases.
 pub static FLAGGER: GoTool =
     GoTool { name: "flagger", package: "github.com/fluxcd/flagger/cmd/flagger", module: GoModule::Flagger };
+/// Validates and evaluates an AnalysisTemplate with the code of Argo Rollouts.
+pub static ARGO_ANALYSIS: GoTool =
+    GoTool { name: "argo-analysis", package: "./analysis", module: GoModule::ArgoRollouts };
 /// A workload of another mesh, built with go-spiffe.
 pub static SPIFFE_PEER: GoTool = GoTool { name: "spiffe-peer", package: "./peer", module: GoModule::Spiffe };
 /// The SPIRE server.
@@ -210,6 +215,7 @@ pub fn make(tools: &[&GoTool]) -> Result<()> {
         GoModule::Kind,
         GoModule::GatewayApi,
         GoModule::Flagger,
+        GoModule::ArgoRollouts,
         GoModule::Collector,
         GoModule::Spiffe,
         GoModule::Spire,
@@ -302,6 +308,7 @@ fn sources(module: GoModule) -> PathBuf {
         GoModule::Kind => "kind",
         GoModule::GatewayApi => "gateway-api",
         GoModule::Flagger => "flagger",
+        GoModule::ArgoRollouts => "argo-rollouts",
         GoModule::Collector => "otelcol",
         GoModule::Spiffe => "spiffe",
         GoModule::Spire => "spire",

@@ -170,17 +170,33 @@ groups:
           description: >-
             When it has ended, no proxy of the cluster is believed any more. docs/operate/certificates.md says how to rotate it.
           runbook_url: docs/troubleshoot/problems.md#certificate-expiring
+      # These two take the worse of the callers' view and the called proxies'. Older proxies have no label `outcome`.
       - alert: SealaneServiceErrorRate
-        expr: >-
-          sum by (backend) (rate(sealane_proxy_requests_total{direction="inbound",status=~"5.."}[5m]) or
-          rate(sealane_proxy_requests_total{direction="inbound",grpc_status=~"2|13|14|15"}[5m]) or
-          0 * rate(sealane_proxy_requests_total{direction="inbound"}[5m])) /
-          sum by (backend) (rate(sealane_proxy_requests_total{direction="inbound"}[5m])) > 0.05
+        expr: |-
+          1 - min by (backend) (sum by (backend, direction) (
+            rate(sealane_proxy_requests_total{outcome="success"}[5m])
+            or rate(sealane_proxy_requests_total{outcome="",status!~"0|5..",grpc_status!~"2|12|13|14|15"}[5m])
+            or 0 * rate(sealane_proxy_requests_total[5m])
+          ) / (sum by (backend, direction) (rate(sealane_proxy_requests_total{outcome!~"refused|cancelled"}[5m])) > 0)) > 0.05
         for: 5m
         labels: {severity: warning, code: high-error-rate}
         annotations:
           summary: >-
-            {{ $labels.backend }} responds to {{ $value | humanizePercentage }} of its requests with a server error
+            {{ $value | humanizePercentage }} of the requests to {{ $labels.backend }} fail
           description: >-
             `sealane status` names the pods, and `sealane tap` shows the requests.
           runbook_url: docs/troubleshoot/problems.md#high-error-rate
+      - alert: SealaneServiceRefusalRate
+        expr: |-
+          max by (backend) (sum by (backend, direction) (
+            rate(sealane_proxy_requests_total{outcome="refused"}[5m])
+            or 0 * rate(sealane_proxy_requests_total[5m])
+          ) / (sum by (backend, direction) (rate(sealane_proxy_requests_total[5m])) > 0)) > 0.05
+        for: 10m
+        labels: {severity: warning, code: calls-fail}
+        annotations:
+          summary: >-
+            The mesh refuses {{ $value | humanizePercentage }} of the requests to {{ $labels.backend }}
+          description: >-
+            An AccessPolicy or a rate limit refuses them, or no rule of a route matches. `sealane status` names the cause.
+          runbook_url: docs/troubleshoot/problems.md#calls-fail

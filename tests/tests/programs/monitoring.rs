@@ -1,6 +1,12 @@
 //! Tests alerts and dashboards with a real Prometheus that scrapes the demo.
 
+mod argo;
+mod canary;
+mod rollouts;
+
 use anyhow::{Result, bail, ensure};
+use canary::FailingCanary;
+use rollouts::RolloutQueries;
 use sealane_demo::console::DemoConsole;
 use sealane_demo::harness::traffic::TrafficGenerator;
 use sealane_demo::harness::wait;
@@ -11,6 +17,7 @@ use sealane_tests::third_party::prometheus::{CHARTS, PrometheusServer, alerts, d
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -80,21 +87,6 @@ fn queried_expressions() -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
-/// The queries for the success rate and the latency of a backend: Flagger's, and those of Argo Rollouts.
-fn rollout_queries(backend: &str) -> Result<[[String; 2]; 2]> {
-    let read = |name: &str| -> Result<Vec<Value>> {
-        let text =
-            std::fs::read_to_string(root().join("charts/sealane-cluster/monitoring/rollouts").join(name))?;
-        let text =
-            text.replace("{{ namespace }}/{{ target }}-canary", backend).replace("{{args.backend}}", backend);
-        Ok(serde_saphyr::from_multiple(&text.replace("{{ interval }}", "1m"))?)
-    };
-    let (flagger, argo) = (read("flagger.yaml")?, read("argo-rollouts.yaml")?);
-    let text = |query: &Value| query.as_str().unwrap_or_default().to_owned();
-    let of_argo = |at: usize| text(&argo[0]["spec"]["metrics"][at]["provider"]["prometheus"]["query"]);
-    Ok([[0, 1].map(|at| text(&flagger[at]["spec"]["query"])), [0, 1].map(of_argo)])
-}
-
 /// Waits until each expression returns a result.
 async fn found(prometheus: &PrometheusServer, mut missing: BTreeSet<String>) -> Result<()> {
     missing.retain(|expression| !CONDITIONAL_SERIES.iter().any(|(later, _)| expression.contains(later)));
@@ -123,19 +115,22 @@ fn alerts_and_dashboards_find_their_metrics() {
         return skip("alerts_and_dashboards_find_their_metrics", &format!("{error:#}"));
     }
     in_lab(async |lab| {
-        let world = enrollment::enrol(lab, &mut DemoConsole::silent()).await?;
+        let mut world = enrollment::enrol(lab, &mut DemoConsole::silent()).await?;
         world.west.export("shop", "echo")?;
         wait::until_true("shop/echo is called", WAIT_TIMEOUT, async || {
             DemoEnvironment::call(&world.east, "echo").await?;
             Ok(true)
         })
         .await?;
+        let canary = FailingCanary::deploy(&mut world).await?;
         let sites = [&world.east, &world.west, &world.edge];
         let prometheus = PrometheusServer::of(&world.lab, &world.federation, &sites).await?;
         let _traffic = TrafficGenerator::start(DemoEnvironment::outbound_address(&world.east, "echo")?);
         found(&prometheus, queried_expressions()?).await?;
-        for [success, latency] in rollout_queries("shop/echo")? {
-            found(&prometheus, [format!("({success}) == 100"), format!("({latency}) > 0")].into()).await?;
+        for RolloutQueries { success, latency, completion } in RolloutQueries::of_both("shop/echo")? {
+            let healthy =
+                [format!("({success}) == 100"), format!("({latency}) > 0"), format!("({completion}) == 100")];
+            found(&prometheus, healthy.into()).await?;
         }
         // Tolerate the `server-disk-low` alert, because this machine's disk may really be nearly full.
         let disk = BTreeSet::from(["server-disk-low".to_owned()]);
@@ -145,14 +140,23 @@ fn alerts_and_dashboards_find_their_metrics() {
             Ok(true)
         })
         .await?;
+        let _canary_traffic = canary.call_steadily();
         world.west.serve("shop", "idle", 80)?;
         world.west.export("shop", "idle")?;
         wait::until_true("a service without endpoints alerts", WAIT_TIMEOUT, async || {
             Ok(prometheus.alerting().await?.contains("no-endpoints"))
         })
         .await?;
-        Ok(())
+        canary::check_verdicts(&world, &prometheus).await
     });
+}
+
+/// Runs `promtool test rules` on these files of a folder.
+fn run_rule_tests(promtool: &Path, folder: &Path, files: &[&str]) -> Result<()> {
+    let judged = Command::new(promtool).args(["test", "rules"]).args(files).current_dir(folder).output()?;
+    let output = [judged.stdout, judged.stderr].concat();
+    ensure!(judged.status.success(), "{}", String::from_utf8_lossy(&output));
+    Ok(())
 }
 
 /// Tests the alert rules against the sample series in `tests/prometheus`, without any Sealane process.
@@ -173,10 +177,7 @@ fn alerts_fire_for_what_they_are_about() -> Result<()> {
     for name in tests {
         std::fs::copy(root().join("tests/prometheus").join(name), folder.path().join(name))?;
     }
-    let judged = Command::new(promtool).args(["test", "rules"]).args(tests).current_dir(&folder).output()?;
-    let output = [judged.stdout, judged.stderr].concat();
-    ensure!(judged.status.success(), "{}", String::from_utf8_lossy(&output));
-    Ok(())
+    run_rule_tests(&promtool, folder.path(), &tests)
 }
 
 #[test]
