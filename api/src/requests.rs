@@ -368,6 +368,15 @@ pub struct TappedRequest {
     pub encrypted: bool,
     /// Why it failed, if the proxy knows.
     pub reason: String,
+    /// The outcome; `null` from older servers.
+    #[serde(default)]
+    pub outcome: Option<Outcome>,
+    /// The pod that got the request, as NAMESPACE/NAME.
+    #[serde(default)]
+    pub to_pod: String,
+    /// Why AccessPolicies in audit mode would refuse it. Only the called end knows.
+    #[serde(default)]
+    pub audit: String,
 }
 
 #[cfg(test)]

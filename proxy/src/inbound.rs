@@ -3,6 +3,7 @@
 //! A connection carries either a single stream, or a session with many.
 
 mod app_dialer;
+mod audited_requests;
 pub(crate) mod capture;
 pub(crate) mod connect_retry;
 pub(crate) mod handshake_authz;
@@ -472,7 +473,8 @@ impl AppConnection {
             return end_revoked(&application, stream, connection, revocation);
         }
         connection.established();
-        let stream = &mut ObservedStream::new(stream, &connection, backend.application(), None);
+        let audited = http.as_ref().map(|http| http.audited_requests());
+        let stream = &mut ObservedStream::new(stream, &connection, backend.application(), None, audited);
         match http {
             // Box the future, so that opaque connections do not need its memory.
             Some(http) => Box::pin(http.serve(stream, application, &peer.removed, connection)).await,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub const LOCAL_CLUSTER: &str = "local";
 
 /// The names of the gRPC statuses, by number.
-const GRPC_CODES: [&str; 17] = [
+pub const GRPC_CODES: [&str; 17] = [
     "OK",
     "CANCELLED",
     "UNKNOWN",

@@ -4,23 +4,27 @@ use super::stat::{explain_old_server, latency};
 use super::token::parse_positive_duration;
 use anyhow::{Context, Result, bail};
 use sealane_api::CallSide;
-use sealane_api::requests::{TapCoverage, TapLine, TappedRequest};
+use sealane_api::requests::{Outcome, TapCoverage, TapLine, TappedRequest};
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat, print_progress};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::{escape_control, one_line};
+use sealane_route::policy::GRPC_CODES;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The size limit of a line from the server.
 const MAX_LINE_BYTES: usize = 1 << 20;
+const OUTCOMES: [Outcome; 4] = [Outcome::Success, Outcome::Failure, Outcome::Refused, Outcome::Cancelled];
 
 /// The examples of `sealane tap`.
 pub const HELP: &str = "\
 Examples:
   sealane tap shop/cart
   sealane tap shop/cart --failures              with each end's reason
+  sealane tap shop/cart --outcome refused       what the mesh refuses
+  sealane tap shop/cart --audited               what an Audit policy would refuse
   sealane tap shop/cart --method POST --path /checkout --from east
   sealane tap shop/cart --count 100 -o json | jq -r .path
 
@@ -42,9 +46,15 @@ pub struct TapArgs {
     /// Only this HTTP status.
     #[arg(long, value_parser = clap::value_parser!(u16).range(100..600))]
     pub status: Option<u16>,
-    /// Only server errors, requests without a response, and those that a proxy refused.
+    /// Only requests that failed, were refused, or got no response.
     #[arg(long)]
     pub failures: bool,
+    /// Only this outcome.
+    #[arg(long, conflicts_with = "failures", value_parser = OUTCOMES.map(Outcome::as_str))]
+    pub outcome: Option<String>,
+    /// Only requests that an AccessPolicy in audit mode would refuse.
+    #[arg(long)]
+    pub audited: bool,
     /// Only requests from this cluster.
     #[arg(long, value_name = "CLUSTER")]
     pub from: Option<ClusterName>,
@@ -75,6 +85,8 @@ impl TapArgs {
             ("path", self.path.clone()),
             ("status", self.status.map(|status| status.to_string())),
             ("failures", self.failures.then(|| "true".to_owned())),
+            ("outcome", self.outcome.clone()),
+            ("audited", self.audited.then(|| "true".to_owned())),
             ("from", self.from.as_ref().map(ToString::to_string)),
             ("caller", self.caller.clone()),
             ("to", self.to.as_ref().map(ToString::to_string)),
@@ -110,6 +122,11 @@ async fn print_lines(client: &StatusClient, args: &TapArgs, format: OutputFormat
                     show_coverage(&args.service, (&clusters, more), &mut notes)?
                 }
                 TapLine::Request(request) => {
+                    if request.outcome.is_none() && (args.outcome.is_some() || args.audited) {
+                        bail!(
+                            "the server does not support --outcome and --audited: upgrade it, or use --failures"
+                        );
+                    }
                     let line = if format == OutputFormat::Table {
                         text(&request)
                     } else {
@@ -169,14 +186,21 @@ fn text(request: &TappedRequest) -> String {
         true => "connection failed".to_owned(),
         false => format!("{method} {path} {status} {}", latency(request.duration_us)),
     };
+    let grpc_name =
+        |code: u32| GRPC_CODES.get(code as usize).map_or_else(|| code.to_string(), ToString::to_string);
     let details = [
-        request.grpc_status.map(|status| format!("grpc={status}")),
-        (request.side == CallSide::Called && !request.address.is_empty())
+        request.outcome.map(|outcome| outcome.as_str().to_owned()),
+        request.grpc_status.map(|code| format!("grpc={}", grpc_name(code))),
+        (!request.proxy.is_empty() && request.proxy != request.to_pod)
+            .then(|| format!("proxy={}", request.proxy)),
+        (!request.to_pod.is_empty()).then(|| format!("pod={}", request.to_pod)),
+        (request.side == CallSide::Called && request.to_pod.is_empty() && !request.address.is_empty())
             .then(|| format!("at={}", request.address)),
         (!request.route.is_empty()).then(|| format!("route={}", request.route)),
         (request.retries > 0).then(|| format!("retries={}", request.retries)),
         (!request.encrypted).then(|| "plaintext".to_owned()),
         (!request.reason.is_empty()).then(|| format!("reason: {}", request.reason)),
+        (!request.audit.is_empty()).then(|| format!("audit: would be refused by {}", request.audit)),
     ];
     let time = at.split_once('T').map_or(at.as_str(), |(_, time)| time);
     one_line(

@@ -3,9 +3,12 @@
 //! Invariant: only an administrator can tap, the history records it before the client gets a request, and the polls end
 //! when the client leaves.
 
+mod event;
+
 use super::ask::refuse_browsers;
 use super::auth::Administrator;
 use super::pagination::QueryParams;
+use super::pod_names::{EndpointRef, PodNames};
 use super::{ApiErrorResponse, count};
 use crate::context::ServerContext;
 use axum::Extension;
@@ -14,17 +17,15 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use sealane_api::requests::{TapCoverage, TapLine, TappedRequest};
-use sealane_api::{self as api, CallSide, ErrorCode};
+use sealane_api::requests::{Outcome, TapCoverage, TapLine};
+use sealane_api::{self as api, ErrorCode};
 use sealane_core::compute::ViewComputation;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::time::Millis;
 use sealane_diagnostics::history::{HistoryChange, Kind};
 use sealane_diagnostics::problem::AffectedObject;
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as pb;
-use sealane_trust::clock::rfc3339;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -63,8 +64,13 @@ pub(super) struct TapQuery {
     path: Option<String>,
     /// Only this HTTP status.
     status: Option<u16>,
-    /// Only server errors, requests without a response, and those that a proxy refused.
+    /// Only requests that failed, were refused, or got no response.
     failures: Option<bool>,
+    /// Only this outcome.
+    #[param(inline)]
+    outcome: Option<Outcome>,
+    /// Only requests that an AccessPolicy in audit mode would refuse.
+    audited: Option<bool>,
     /// Only requests from this cluster.
     from: Option<String>,
     /// Only requests from this workload, as NAMESPACE/SERVICEACCOUNT.
@@ -117,6 +123,8 @@ pub(super) async fn tap(
         from_workload: query.caller.unwrap_or_default(),
         to_cluster: query.to.unwrap_or_default(),
         first: false,
+        outcome: event::wire_outcome(query.outcome).into(),
+        audited_only: query.audited.unwrap_or_default(),
     };
     let (sender, lines) = mpsc::channel(1);
     let mut tap = ActiveTap {
@@ -125,6 +133,7 @@ pub(super) async fn tap(
         service,
         filter,
         coverage: BTreeMap::new(),
+        pods: PodNames::default(),
         is_recorded: false,
     };
     tokio::spawn(async move {
@@ -145,6 +154,7 @@ struct ActiveTap {
     service: ServiceKey,
     filter: pb::Tap,
     coverage: BTreeMap<ClusterId, TapCoverage>,
+    pods: PodNames,
     /// Whether the history has this tap.
     is_recorded: bool,
 }
@@ -216,9 +226,8 @@ impl ActiveTap {
                 coverage.proxies += seen.proxies.min(u16::MAX.into());
                 coverage.untapped += seen.untapped.min(u16::MAX.into());
                 coverage.dropped = coverage.dropped.saturating_add(seen.dropped);
-                events.extend(
-                    seen.events.into_iter().map(|event| (event.at_ms, tapped(&coverage.cluster, event))),
-                );
+                let reported = seen.events.into_iter().map(|event| event::complete(&coverage.cluster, event));
+                events.extend(reported.filter(|event| event::is_wanted(&self.filter, event)));
             }
         }
         if is_accepted && !self.is_recorded {
@@ -228,34 +237,15 @@ impl ActiveTap {
             let change = HistoryChange { kind: Kind::TapStarted, object: None, subject, message };
             self.serving.observe_as(&format!("administrator {}", self.by), [change]);
         }
-        events.sort_by_key(|(at_ms, _)| *at_ms);
-        events.into_iter().map(|(_, request)| TapLine::Request(Box::new(request))).collect()
-    }
-}
-
-/// A cluster speaks only for its own end.
-fn tapped(reporter: &str, event: pb::TapEvent) -> TappedRequest {
-    let (side, from_cluster, to_cluster) = match event.side() {
-        pb::Side::Called => (CallSide::Called, event.from_cluster, reporter.to_owned()),
-        _ => (CallSide::Calling, reporter.to_owned(), event.to_cluster),
-    };
-    TappedRequest {
-        at: rfc3339(Millis(event.at_ms)),
-        side,
-        proxy: event.proxy,
-        from_cluster,
-        from_workload: event.from_workload,
-        to_cluster,
-        backend: event.backend,
-        route: event.route,
-        address: event.address,
-        method: event.method,
-        path: event.path,
-        status: Some(event.status).filter(|status| *status != 0),
-        grpc_status: event.grpc_status,
-        duration_us: event.duration_us,
-        retries: event.retries,
-        encrypted: event.encrypted,
-        reason: event.reason,
+        events.sort_by_key(|event| event.at_ms);
+        let endpoints = events.iter().filter(|event| !event.endpoint.is_empty());
+        let wanted = endpoints
+            .map(|event| EndpointRef { cluster: event.to_cluster.clone(), endpoint: event.endpoint.clone() });
+        self.pods.resolve(&self.serving, wanted.collect()).await;
+        let line = |event: pb::TapEvent| {
+            let pod = self.pods.get(&event.to_cluster, &event.endpoint).unwrap_or_default().to_owned();
+            TapLine::Request(Box::new(event::to_api(event, pod)))
+        };
+        events.into_iter().map(line).collect()
     }
 }

@@ -16,6 +16,7 @@ mod protected_headers;
 mod selector;
 mod upstream;
 
+use super::audited_requests::AuditedRequests;
 use super::observe::ObservedStream;
 use super::port_policy::{PolicyScope, PortPolicy, service_of_port};
 use crate::config::snapshot::Backend;
@@ -136,6 +137,11 @@ impl HttpHandler {
         })
     }
 
+    /// The requests of this connection that audit policies would refuse.
+    pub(super) fn audited_requests(&self) -> Arc<AuditedRequests> {
+        Arc::clone(&self.client.enforcer.audited)
+    }
+
     /// Serves a captured plaintext caller.
     pub(super) async fn serve_plaintext(&self, stream: TcpStream, connection: ConnectionGuard) {
         connection.update(|info| {
@@ -151,8 +157,13 @@ impl HttpHandler {
                 let service = service_of_port(&self.context.current.load(), self.application.port());
                 let service = service.filter(|_| self.client.enforcer.probe.is_none());
                 let mut stream = PlaintextStream::new(stream);
-                let stream =
-                    &mut ObservedStream::new(&mut stream, &connection, self.application, service.as_ref());
+                let stream = &mut ObservedStream::new(
+                    &mut stream,
+                    &connection,
+                    self.application,
+                    service.as_ref(),
+                    Some(self.audited_requests()),
+                );
                 self.serve(stream, dialled, &no_cluster, connection).await;
             }
             Ok(Err(error)) => connection.end(ConnectionResult::Failed, error_text(&error)),

@@ -1,6 +1,8 @@
 //! Counts the HTTP requests in a caller's stream, without changing a byte of it.
 
+use super::audited_requests::{AuditedRequests, describe};
 use super::port_policy::service_of_port;
+use crate::authz::pod_access::PodAccess;
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::telemetry::connections::{ConnectionGuard, HangExemption};
@@ -15,6 +17,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_http::Limits;
 use sealane_http::observer::{HttpObserver, ObservedResponse, RequestRecorder};
+use sealane_route::access::{AccessDecision, CallerIdentity};
 use sealane_route::matches::RouteRequest;
 use std::io;
 use std::net::SocketAddr;
@@ -34,6 +37,9 @@ struct InboundRecorder {
     caller: Option<(ClusterName, SpiffeId)>,
     is_foreign: bool,
     application: SocketAddr,
+    access: Option<Arc<PodAccess>>,
+    /// `None` if the proxy applies no filters to the port's requests.
+    audited: Option<Arc<AuditedRequests>>,
     /// The end that closed the connection first.
     closed_by: Option<ConnectionSide>,
     /// When the caller last sent bytes.
@@ -46,6 +52,22 @@ struct InboundRequest {
     began: Instant,
     time_to_head: Option<Duration>,
     detail: Option<Box<RequestDetail>>,
+}
+
+impl InboundRecorder {
+    /// Why audit policies would refuse this request, or else its whole connection.
+    fn audit(&self, request: &RequestDetail, began: Instant) -> Option<String> {
+        self.audited.as_ref().and_then(|audited| audited.take(request, began)).or_else(|| {
+            let (table, port) = (self.access.as_ref()?.table(), self.application.port());
+            let decision = match &self.caller {
+                _ if table.is_empty() => return None,
+                Some((_, id)) if self.is_foreign => table.decide(&CallerIdentity::foreign(id), port),
+                Some((cluster, id)) => table.decide(&CallerIdentity::new(id, cluster), port),
+                None => table.decide_plaintext(port),
+            };
+            if let AccessDecision::Audited(denials) = decision { Some(describe(&denials)) } else { None }
+        })
+    }
 }
 
 impl RequestRecorder for InboundRecorder {
@@ -87,6 +109,8 @@ impl RequestRecorder for InboundRecorder {
         }
         if let Some(mut detail) = detail {
             detail.reason = response.proxy_error.unwrap_or_default();
+            detail.audit = self.audit(&detail, began).unwrap_or_default();
+            detail.port = self.application.port();
             let (edge, address) = (self.requests.edge(labels()), self.application.to_string());
             self.metrics.sinks.end(CompletedRequest { detail: *detail, edge, address, status, duration });
         }
@@ -98,7 +122,12 @@ pub(super) fn tap_refused_plaintext(context: &ProxyContext, application: SocketA
     let Some(service) = service_of_port(&context.current.load(), application.port()) else { return };
     let edge =
         || context.metrics.requests.edges.service(ConnectionSide::Called, &service).edge(EdgeRef::default());
-    context.metrics.sinks.tap_failed_connection(edge, &application.to_string(), reason);
+    context.metrics.sinks.tap_failed_connection(
+        edge,
+        &application.to_string(),
+        reason,
+        Outcome::RefusedByMesh,
+    );
 }
 
 /// A caller's stream, whose bytes an observer reads too.
@@ -117,6 +146,7 @@ impl<'a, S> ObservedStream<'a, S> {
         connection: &ConnectionGuard,
         application: SocketAddr,
         plaintext_service: Option<&ServiceKey>,
+        audited: Option<Arc<AuditedRequests>>,
     ) -> Self {
         let (metrics, mut observer) = (connection.metrics(), None);
         connection.update(|info| {
@@ -131,6 +161,8 @@ impl<'a, S> ObservedStream<'a, S> {
                     caller,
                     is_foreign: info.is_foreign,
                     application,
+                    access: info.access.clone(),
+                    audited,
                     closed_by: None,
                     last_received: Instant::now(),
                     hang_exemption: connection.hang_exemption(),

@@ -14,6 +14,7 @@ use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, ProxyMetrics, 
 use crate::telemetry::requests::EdgeRef;
 use dump::ConnectionDump;
 use prometheus_client::metrics::gauge::Gauge;
+use sealane_balance::outcome::Outcome;
 use sealane_core::diagnostics::requests::RequestEdge;
 use sealane_core::diagnostics::summary;
 use sealane_core::identity::SpiffeId;
@@ -508,7 +509,9 @@ impl ConnectionGuard {
                     EdgeRef { peer_cluster, peer_workload, is_encrypted: true, ..EdgeRef::default() };
                 metrics.requests.edges.service(summary::ConnectionSide::Called, service).edge(labels)
             };
-            metrics.sinks.tap_failed_connection(edge, &failure.address, &failure.message);
+            let is_denied = failure.reason == summary::CallFailureReason::NotAllowed;
+            let outcome = if is_denied { Outcome::RefusedByMesh } else { Outcome::NotDelivered };
+            metrics.sinks.tap_failed_connection(edge, &failure.address, &failure.message, outcome);
         }
     }
 }

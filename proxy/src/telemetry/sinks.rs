@@ -6,6 +6,7 @@
 mod access_log;
 pub(crate) mod otlp;
 mod span;
+mod span_conventions;
 pub(crate) mod tap;
 mod trace_context;
 
@@ -17,6 +18,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use sealane_balance::outcome::Outcome;
 use sealane_core::diagnostics::requests::{RequestEdge, RequestOutcome};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
@@ -41,10 +43,18 @@ pub(crate) struct RequestDetail {
     method: String,
     path: String,
     span: Option<SpanContext>,
+    /// Whether a traced request has gRPC's content type. The called proxy does not see that header in HTTP/2.
+    is_grpc: bool,
     /// The attempts before the last one.
     retried: Vec<RetriedAttempt>,
     /// Why the request failed, if a proxy knows.
     pub(crate) reason: String,
+    /// Why policies in audit mode would refuse the request.
+    pub(crate) audit: String,
+    /// The port that the client dialled. At the called proxy, the application's port.
+    pub(crate) port: u16,
+    /// The id or the address of the pod that the calling proxy picked last; empty if a gateway picks the pod.
+    pub(crate) endpoint: String,
 }
 
 /// An attempt that was followed by another.
@@ -69,8 +79,22 @@ impl RequestDetail {
             path,
             span,
             retried: Vec::new(),
+            is_grpc: false,
             reason: String::new(),
+            audit: String::new(),
+            port: 0,
+            endpoint: String::new(),
         }
+    }
+
+    /// The method and the path of a request, as sinks get them.
+    pub(crate) fn of(request: &impl RouteRequest) -> Self {
+        RequestDetail::new(request.method(), request.path(), None)
+    }
+
+    /// Whether both have the same method and path.
+    pub(crate) fn has_same_target(&self, other: &RequestDetail) -> bool {
+        self.method == other.method && self.path == other.path
     }
 
     /// The changes to the trace headers for the next hop, if the request is traced.
@@ -97,9 +121,11 @@ pub(crate) struct CompletedRequest {
 }
 
 impl CompletedRequest {
-    /// Whether the server failed, there was no response, or a proxy refused the request.
+    /// Whether the request failed, was refused, or got no response. The last case shows an application that hangs.
     fn is_failure(&self) -> bool {
-        self.status.class() != RequestOutcome::Success || !self.detail.reason.is_empty()
+        matches!(self.status.class(), RequestOutcome::Failure | RequestOutcome::Refused)
+            || self.status.http == 0
+            || !self.detail.reason.is_empty()
     }
 
     fn peer_cluster(&self) -> &str {
@@ -165,6 +191,11 @@ impl RequestSinks {
             || self.is_tracing.load(Ordering::Relaxed)
     }
 
+    /// Whether a tap or the access log is on.
+    pub(crate) fn is_tapping_or_logging(&self) -> bool {
+        self.taps.is_active() || self.is_logging.load(Ordering::Relaxed)
+    }
+
     /// Begins a request; `None` if no sink wants it. Only the calling side starts a trace.
     pub(crate) fn begin(
         &self,
@@ -178,8 +209,11 @@ impl RequestSinks {
             ConnectionSide::Called => SpanContext::inbound(request),
         });
         let span = span.flatten();
-        (span.is_some() || self.taps.is_active() || self.is_logging.load(Ordering::Relaxed))
-            .then(|| Box::new(RequestDetail::new(request.method(), request.path(), span)))
+        let is_grpc = span.is_some()
+            && request.header("content-type").is_some_and(|value| value.starts_with(b"application/grpc"));
+        (span.is_some() || self.is_tapping_or_logging()).then(|| {
+            Box::new(RequestDetail { is_grpc, ..RequestDetail::new(request.method(), request.path(), span) })
+        })
     }
 
     /// Hands a request to the sinks that want it.
@@ -208,10 +242,11 @@ impl RequestSinks {
         edge: impl FnOnce() -> RequestEdge,
         address: &str,
         reason: &str,
+        outcome: Outcome,
     ) {
         if self.taps.is_active() {
             let detail = RequestDetail { reason: reason.to_owned(), ..RequestDetail::new(b"", b"", None) };
-            let (status, duration) = Default::default();
+            let (status, duration) = (RequestStatus { outcome, ..RequestStatus::default() }, Duration::ZERO);
             let request =
                 CompletedRequest { detail, edge: edge(), address: address.to_owned(), status, duration };
             self.taps.record(&self.settings.load().cluster, &request);

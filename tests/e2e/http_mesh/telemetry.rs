@@ -22,6 +22,8 @@ fn failing_requests_show_in_stat_tap_status_and_the_access_log() {
             let ends = [&one.from_cluster, &one.from_workload, &one.to_cluster, &one.backend];
             ensure!(ends == ["east", "shop/caller", "west", "shop/cart"] && one.encrypted, "{one:?}");
         }
+        let (_, text) = mesh.run(lab, &["tap", "shop/cart", "--outcome", "success", "--count", "10"]).await?;
+        ensure!(text.contains("success  pod=shop/cart-1") && !text.contains("/broken"), "{text}");
         ensure!(tapped.iter().all(|one| one.path == "/broken" && one.status == Some(500)), "{tapped:?}");
         let history = mesh.federation.sealane(&["history", "--service", "shop/cart"]).await?;
         ensure!(history.contains("the requests of shop/cart were tapped"), "{history}");
@@ -29,7 +31,9 @@ fn failing_requests_show_in_stat_tap_status_and_the_access_log() {
             let log = pod.sidecar.as_ref().context("no sidecar")?.log_text();
             let lines: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
             let is_logged = |path: &str| {
-                lines.iter().any(|line| line["path"] == path && line["status"].as_u64() > Some(0))
+                lines.iter().any(|line| {
+                    line["path"] == path && line["status"].as_u64() > Some(0) && line["outcome"] == "failure"
+                })
             };
             ensure!(is_logged("/broken") && !log.contains("secret"), "{log}");
             ensure!(lines.iter().all(|line| line["status"] != 200), "{log}");

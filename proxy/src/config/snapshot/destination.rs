@@ -24,6 +24,16 @@ pub(crate) enum OutboundDestination {
     Authorizer(ServiceKey, u16),
 }
 
+impl OutboundDestination {
+    /// The port that the client dialled.
+    pub(crate) fn port(&self) -> u16 {
+        match self {
+            Self::Import(ImportPort { port, .. }) | Self::Authorizer(_, port) => *port,
+            Self::ImportEndpoint(address) | Self::Local(address) => address.port(),
+        }
+    }
+}
+
 /// The current configuration of an [`OutboundDestination`].
 #[derive(Debug, Clone)]
 pub(crate) struct ResolvedDestination<'a> {

@@ -12,6 +12,7 @@ use crate::authz::rate_limit::RateLimiter;
 use crate::authz::token::RequestToken;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
+use crate::inbound::audited_requests::AuditedRequests;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
 use crate::inbound::refusals::RefusedCaller;
 use crate::supervisor::ProbeProtocol;
@@ -22,6 +23,7 @@ use sealane_route::access::{
     AccessDecision, AuthorizerCall, CallerIdentity, Denial, PolicyMode, RequestDecision, RequestRules,
     TokenError,
 };
+use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -46,6 +48,7 @@ pub(super) struct PolicyEnforcer {
     pub(super) peer: Arc<str>,
     /// Set if the caller counts as the kubelet, to which no policy applies.
     pub(super) probe: Option<ProbeProtocol>,
+    pub(super) audited: Arc<AuditedRequests>,
     own_identity: OnceLock<String>,
     state: Mutex<EnforcerState>,
 }
@@ -133,6 +136,7 @@ impl PolicyEnforcer {
             caller,
             from,
             probe: None,
+            audited: Arc::default(),
             own_identity: OnceLock::new(),
             state: Mutex::default(),
         };
@@ -266,6 +270,13 @@ impl PolicyEnforcer {
             self.record_violation(&decision.denied, AuditOutcome::Refused);
         } else if !decision.audited.is_empty() {
             self.record_violation(&decision.audited, AuditOutcome::Passed);
+        }
+    }
+
+    /// Shows taps and the access log why audit policies would refuse a request.
+    pub(super) fn mark_audited(&self, request: &impl RouteRequest, denials: &[Denial]) {
+        if !denials.is_empty() && self.context.metrics.sinks.is_tapping_or_logging() {
+            self.audited.push(request, denials);
         }
     }
 

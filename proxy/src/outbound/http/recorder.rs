@@ -40,6 +40,20 @@ fn address(choice: Option<&UpstreamChoice>) -> String {
         .unwrap_or_default()
 }
 
+/// The id or the address of a choice's pod; `None` if the next hop picks the pod.
+fn endpoint(choice: &UpstreamChoice) -> Option<String> {
+    match &choice.via {
+        UpstreamRoute::Direct(id) | UpstreamRoute::GatewayFor(id) | UpstreamRoute::GatewayTo(id) => {
+            Some(id.to_string())
+        }
+        UpstreamRoute::Pod(address) | UpstreamRoute::Plaintext(address) => Some(address.to_string()),
+        UpstreamRoute::Gateway
+        | UpstreamRoute::GatewayItself
+        | UpstreamRoute::ClusterIp(_)
+        | UpstreamRoute::Foreign(..) => None,
+    }
+}
+
 impl OutboundRecorder {
     pub(super) fn begin() -> Self {
         OutboundRecorder {
@@ -209,6 +223,8 @@ impl OutboundRecorder {
             {
                 detail.reason = format!("the response broke after its status {}", last.status);
             }
+            detail.port = client.destination.port();
+            detail.endpoint = choice.and_then(endpoint).unwrap_or_default();
             let (edge, address) = (client.metrics.edge(labels), address(choice));
             sinks.end(CompletedRequest { detail: *detail, edge, address, status, duration });
         }

@@ -50,9 +50,11 @@ pub(super) fn line(request: &CompletedRequest) -> String {
         "path": detail.path,
         "status": status.http,
         "grpc_status": status.grpc,
+        "outcome": status.class().as_str(),
         "duration_ms": duration.as_micros() as f64 / 1000.0,
         "retries": detail.retried.len(),
         "reason": detail.reason,
+        "audit": detail.audit,
         "trace_id": detail.span.as_ref().map(|span| span.trace_id()),
     });
     if let Value::Object(fields) = &mut line {

@@ -1,9 +1,9 @@
 //! The spans of a request in OTLP's JSON encoding, with OpenTelemetry's attribute names.
 
+use super::span_conventions::SpanMeaning;
 use super::trace_context::SpanContext;
 use super::{CompletedRequest, RetriedAttempt};
 use crate::telemetry::requests::RequestStatus;
-use sealane_core::diagnostics::requests::RequestOutcome;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use serde::{Serialize, Serializer};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,9 +11,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const SPAN_KIND_SERVER: u8 = 2;
 const SPAN_KIND_CLIENT: u8 = 3;
 const STATUS_ERROR: u8 = 2;
-/// The methods that OpenTelemetry names. Others are `_OTHER`.
-const KNOWN_METHODS: [&str; 10] =
-    ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE", "QUERY"];
 
 /// The value of an attribute.
 #[derive(Serialize)]
@@ -79,11 +76,11 @@ pub(super) fn write_spans(request: &CompletedRequest, out: &mut Vec<u8>) -> serd
     let Some(context) = detail.span else { return Ok(()) };
     let ended = detail.began + request.duration;
     let last = RetriedAttempt { ended, status: request.status, address: request.address.clone() };
-    write_span(request, context, (detail.began, &last), None, out)?;
+    write_span(request, context, detail.began, &last, None, out)?;
     if !detail.retried.is_empty() {
         let mut began = detail.began;
         for (resends, attempt) in (0..).zip(detail.retried.iter().chain([&last])) {
-            write_span(request, context.child(), (began.min(attempt.ended), attempt), Some(resends), out)?;
+            write_span(request, context.child(), began.min(attempt.ended), attempt, Some(resends), out)?;
             began = attempt.ended;
         }
     }
@@ -93,32 +90,37 @@ pub(super) fn write_spans(request: &CompletedRequest, out: &mut Vec<u8>) -> serd
 fn write_span(
     request: &CompletedRequest,
     context: SpanContext,
-    (began, end): (SystemTime, &RetriedAttempt),
+    began: SystemTime,
+    end: &RetriedAttempt,
     resends: Option<u64>,
     out: &mut Vec<u8>,
 ) -> serde_json::Result<()> {
     let (CompletedRequest { detail, edge, .. }, RequestStatus { http, grpc, .. }) = (request, end.status);
     let is_client = edge.side == ConnectionSide::Calling;
-    let method = KNOWN_METHODS.into_iter().find(|known| *known == detail.method);
-    // OpenTelemetry counts 4xx as an error of a client's span only.
-    let is_error = end.status.class() != RequestOutcome::Success || is_client && http >= 400;
-    let error_type = match (http, grpc) {
-        _ if !is_error => String::new(),
-        (0, _) => "no_response".to_owned(),
-        (_, Some(code)) => format!("grpc_{code}"),
-        _ => http.to_string(),
-    };
+    let meaning = SpanMeaning::of(detail, edge.side, end.status);
     let (server, backend) =
         (format!("{}.{}", edge.service.name, edge.service.namespace), edge.backend.to_string());
+    let url = is_client.then(|| format!("http://{server}:{}{}", detail.port, detail.path));
     let attributes = [
-        ("http.request.method", text(method.unwrap_or("_OTHER"))),
+        ("http.request.method", text(meaning.http_method)),
+        (
+            "http.request.method_original",
+            text(&detail.method).filter(|_| detail.method != meaning.http_method),
+        ),
+        ("url.full", url.as_deref().and_then(text)),
         ("url.scheme", text("http")),
         ("url.path", text(&detail.path)),
         ("server.address", text(&server)),
+        ("server.port", Some(AttributeValue::IntValue(detail.port.into()))),
         ("http.response.status_code", (http > 0).then_some(AttributeValue::IntValue(http.into()))),
         ("http.request.resend_count", resends.filter(|count| *count > 0).map(AttributeValue::IntValue)),
+        ("rpc.system.name", meaning.rpc_method.and(text("grpc"))),
+        ("rpc.method", meaning.rpc_method.and_then(text)),
+        ("rpc.method_original", meaning.rpc_method_original.and_then(text)),
+        ("rpc.status_code", meaning.rpc_status.and_then(text)),
         ("rpc.grpc.status_code", grpc.map(|code| AttributeValue::IntValue(code.into()))),
-        ("error.type", text(&error_type)),
+        ("error.type", meaning.error_type.as_deref().and_then(text)),
+        ("sealane.outcome", text(end.status.class().as_str())),
         ("sealane.backend", text(&backend)),
         ("sealane.route", text(&edge.route)),
         ("sealane.upstream", text(&end.address)),
@@ -131,12 +133,12 @@ fn write_span(
         trace_id: context.trace_id(),
         span_id: format!("{:016x}", context.id),
         parent_span_id: context.parent.map(|id| format!("{id:016x}")).unwrap_or_default(),
-        name: method.unwrap_or("HTTP"),
+        name: meaning.name,
         kind: if is_client { SPAN_KIND_CLIENT } else { SPAN_KIND_SERVER },
         start_time_unix_nano: nanos(began),
         end_time_unix_nano: nanos(end.ended),
         attributes: Attributes(&attributes),
-        status: is_error.then_some(OtlpStatus { code: STATUS_ERROR, message }),
+        status: meaning.error_type.is_some().then_some(OtlpStatus { code: STATUS_ERROR, message }),
     };
     if !out.ends_with(b"[") {
         out.push(b',');

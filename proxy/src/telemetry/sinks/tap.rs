@@ -102,6 +102,8 @@ impl ActiveTap {
             && wanted.into_iter().zip(ends(cluster, request)).all(is_among)
             && (!is_anonymous || filter.from_cluster.is_empty() && filter.from_workload.is_empty())
             && (!filter.failures_only || request.is_failure())
+            && (filter.outcome == 0 || filter.outcome == status.class().to_number())
+            && (!filter.audited_only || !detail.audit.is_empty())
             && (detail.method.is_empty() || is_request())
     }
 }
@@ -127,5 +129,8 @@ fn event(cluster: &str, request: &CompletedRequest) -> TapEvent {
         retries: u32::try_from(detail.retried.len()).unwrap_or(u32::MAX),
         reason: truncate_text(&detail.reason),
         encrypted: edge.is_encrypted,
+        outcome: status.class().to_number(),
+        endpoint: detail.endpoint.clone(),
+        audit: truncate_text(&detail.audit),
     }
 }

@@ -93,6 +93,7 @@ impl<'d> RequestFilter<InboundDispatch<'d>> for AccessFilter<'_> {
                 .caused_by(ObjectKind::TrafficPolicy.as_str(), &limiter.limit.policy);
             return Poll::Ready(FilterAction::reject(error.for_request(request)));
         }
+        self.enforcer.mark_audited(request, &decision.audited);
         context.dispatch.authorizer = decision.authorizer;
         let as_upgrade = || UpgradeRequest {
             method: request.method().to_vec(),

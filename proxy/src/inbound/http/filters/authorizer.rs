@@ -48,6 +48,9 @@ impl<'a> AuthorizerFilter<'a> {
             let (denial, outcome) =
                 (call.denial(cause), if is_enforced { AuditOutcome::Refused } else { AuditOutcome::Passed });
             self.enforcer.record_violation(std::slice::from_ref(&denial), outcome);
+            if !is_enforced {
+                self.enforcer.mark_audited(request, std::slice::from_ref(&denial));
+            }
             denial
         };
         let response = match result {

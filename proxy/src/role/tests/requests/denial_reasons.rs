@@ -3,7 +3,7 @@
 use super::identity_header::connect_plaintext;
 use super::*;
 use crate::outbound::test_call::{self, TestCallRequest, TestCallTrace};
-use sealane_proto::summary::v1::{Tap, TapEvent, TestCallFailureReason};
+use sealane_proto::summary::v1::{RequestOutcome, Tap, TapEvent, TestCallFailureReason};
 use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
 
 const REQUEST: &str = "GET /a?access_token=secret HTTP/1.1|Host: cart|Authorization: Bearer secret||";
@@ -38,7 +38,7 @@ async fn expect_tapped(proxy: &TestProxy, reason: &str) -> TapEvent {
         }
     };
     let event = within("a tapped request", next).await;
-    assert_eq!(event.reason, reason);
+    assert_eq!((event.reason.as_str(), event.outcome()), (reason, RequestOutcome::Refused));
     assert!(!format!("{event:?}").contains("secret"), "{event:?}");
     event
 }
@@ -65,6 +65,38 @@ async fn both_ends_tap_the_reason_of_http2_and_grpc_requests() {
         for proxy in [&mesh.chain.client, &mesh.pods[0].proxy] {
             expect_tapped(proxy, "AccessPolicy shop/cart rules[0]: a deny rule matches").await;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_tap_shows_what_an_audit_policy_would_refuse() {
+    let admin = AccessRule { paths: vec![PathPattern::parse("/admin").unwrap()], ..AccessRule::deny_all() };
+    let denied = "AccessPolicy shop/cart rules[0]: a deny rule matches";
+    // The last rule is about whole connections, so the proxy only observes their requests.
+    for (rule, paths, audit) in [
+        (admin, &["/admin"][..], denied),
+        (token_rule(), &["/a", "/admin"], BAD_TOKEN),
+        (AccessRule::deny_all(), &["/a", "/admin"], denied),
+    ] {
+        let (mut mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+        let rules = vec![AccessRule { ports: vec![mesh.pods[0].app.port()], ..rule }];
+        mesh.access = AccessTable::from_iter([AccessPolicy {
+            name: "shop/cart".to_owned(),
+            mode: PolicyMode::Audit,
+            rules,
+        }]);
+        mesh.configure();
+        let sinks = &mesh.pods[0].proxy.context.metrics.sinks;
+        let poll = || sinks.poll_tap(service(), Tap { audited_only: true, ..Tap::default() }).unwrap().events;
+        let mut events = poll();
+        for path in ["/a", "/admin"] {
+            let request = format!("GET {path} HTTP/1.1|Host: cart|Authorization: Bearer secret||");
+            let response = "HTTP/1.1 200 OK|Connection: close|Content-Length: 0||";
+            app.exchange(&mut mesh.connect().await, &request, response).await;
+            events.extend(poll());
+        }
+        let seen: Vec<_> = events.iter().map(|one| (&*one.path, one.outcome(), &*one.audit)).collect();
+        assert_eq!(seen, Vec::from_iter(paths.iter().map(|path| (*path, RequestOutcome::Success, audit))));
     }
 }
 
