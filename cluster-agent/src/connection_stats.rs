@@ -4,6 +4,7 @@
 //! [`StatsWindow`] and [`summarize`] are pure. Invariant: stats never influence the proxy configuration.
 
 mod buckets;
+mod dependencies;
 mod faults;
 mod reporting_proxy;
 mod requests;
@@ -160,6 +161,9 @@ impl ProxyStatsCollector {
                 name_pods(&mut stats.failures, &index);
                 reporter.add_names(&mut stats.requests, &index);
                 drop(index);
+                if reporter.workload.is_some() {
+                    self.window().dependencies.record(&stats, now_ms());
+                }
                 if self.window().record(proxy, &stats, now_ms()) {
                     self.urgent_changes.send_modify(|count| *count += 1);
                 }

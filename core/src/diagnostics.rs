@@ -1,6 +1,7 @@
 //! The reports of agents and proxies, and the invariant checks. None of it affects a view. The crate `sealane_diagnostics`
 //! draws the conclusions.
 
+pub mod dependencies;
 pub mod error_prefix;
 pub mod foreign;
 pub mod invariants;

@@ -2,7 +2,7 @@
 
 use super::buckets::{BUCKET_PERIOD_MS, WindowBuckets};
 use sealane_core::diagnostics::requests::{
-    Ejection, MAX_SUMMARY_CAUSES, ProxyErrorCause, RequestSummary, RequestTally,
+    Ejection, MAX_SUMMARY_CAUSES, ProxyErrorCause, RECENT_WINDOW_MS, RequestSummary, RequestTally,
 };
 use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +58,18 @@ impl RequestWindow {
             .filter(|(_, services)| services.contains(service))
             .map(|(proxy, _)| *proxy)
             .collect()
+    }
+
+    /// The recent part of the last `minute`.
+    pub(super) fn recent(&mut self, minute: &RequestSummary, now: u64) -> Option<RequestSummary> {
+        let mut sum = RequestTally::default();
+        let buckets = self
+            .buckets
+            .recent(now)
+            .iter()
+            .filter(|(began, _)| now.saturating_sub(*began) < RECENT_WINDOW_MS);
+        buckets.for_each(|(_, tally)| sum.add(&tally.clone().into_summary(0)));
+        sum.into_summary(RECENT_WINDOW_MS).into_recent(minute)
     }
 
     /// The sum. Its period begins with the oldest report, so that the rate is right soon after traffic starts.

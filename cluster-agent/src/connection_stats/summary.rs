@@ -110,6 +110,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let budget = left;
     let (healthy, more) = take_within_budget(&mut left, budget, healthy);
     proxies.extend(healthy);
+    let requests = window.requests.summary(now);
     ClusterHealthSummary {
         now: clock,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -124,7 +125,9 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         sidecar_faults,
         undeclared_http,
         route_coverage: Some(route_coverage),
-        requests: RequestSummary { routing_objects, ..window.requests.summary(now) },
+        recent_requests: window.requests.recent(&requests, now),
+        requests: RequestSummary { routing_objects, ..requests },
+        connection_dependencies: window.dependencies.summary(now),
         agent_errors,
         foreign,
     }

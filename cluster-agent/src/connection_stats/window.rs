@@ -2,6 +2,7 @@
 //! reconnected.
 
 use super::buckets::WindowBuckets;
+use super::dependencies::DependencyWindow;
 use super::faults::{FaultHistory, FaultTracker};
 use super::requests::RequestWindow;
 use sealane_agent_model::proxy_config::ProxyStatus;
@@ -29,6 +30,7 @@ pub struct StatsWindow {
     pub(super) failures: RecentFailures,
     pub(super) requests: RequestWindow,
     pub(super) faults: FaultTracker,
+    pub(super) dependencies: DependencyWindow,
     /// The version and certificate expiry that each proxy reported.
     reported: BTreeMap<u64, (String, Millis)>,
     /// The pod of each proxy that does not report its pod, by connection ID.
@@ -163,7 +165,10 @@ impl TrackedProxy {
                 "it answers no ping of its agent, so it hangs or its network is down".to_owned(),
             ),
             Some(reason) => (ProxyFaultKind::WrongPort, truncate_text(reason)),
-            None => self.faults.current(now)?,
+            None => self.faults.current(now).or_else(|| {
+                let reason = self.status.uncaptured.as_ref().or(self.status.bypassed.as_ref())?;
+                self.status.error.is_empty().then(|| (ProxyFaultKind::Bypassed, truncate_text(reason)))
+            })?,
         };
         Some(ProxyFault { kind, message, address: truncate_text(&self.status.inbound_address) })
     }

@@ -290,6 +290,8 @@ impl ViewWatchLoop {
         // An older server would refuse the whole summary as too large.
         if !hello::has_feature(server, hello::FEATURE_REQUESTS) {
             summary.requests = Default::default();
+            summary.recent_requests = None;
+            summary.connection_dependencies.clear();
         }
         if sender.try_send(wire::WatchRequest { kind: Some(Request::Summary(summary.to_wire())) }).is_err() {
             tracing::debug!("the federation server is not reading: a summary was dropped");

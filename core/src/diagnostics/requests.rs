@@ -6,12 +6,14 @@
 mod counts;
 mod flows;
 mod proxy_errors;
+mod recent;
 #[cfg(test)]
 mod tests;
 
 pub use counts::{LATENCY_BUCKETS_US, MAX_STATUSES, RequestCounts, RequestOutcome, ResponseStatus};
 pub use flows::{RequestFlow, RequestRate, flows};
 pub use proxy_errors::{EjectedTarget, Ejection, ProxyErrorCause, ProxyErrorCount};
+pub use recent::RECENT_WINDOW_MS;
 
 use super::summary::ConnectionSide;
 use crate::name::{ClusterName, ServiceKey};

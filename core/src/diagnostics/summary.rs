@@ -7,6 +7,7 @@ mod metrics;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
+use super::dependencies::ConnectionDependency;
 use super::foreign::ForeignReport;
 use super::requests::RequestSummary;
 use super::route_coverage::RouteCoverage;
@@ -80,6 +81,10 @@ pub struct ClusterHealthSummary {
     pub route_coverage: Option<Vec<RouteCoverage>>,
     /// The HTTP requests of the last minute.
     pub requests: RequestSummary,
+    /// The [recent](RequestSummary::into_recent) part of `requests`. `None` if it is unknown.
+    pub recent_requests: Option<RequestSummary>,
+    /// Which of the cluster's services connect to which others without HTTP.
+    pub connection_dependencies: Vec<ConnectionDependency>,
     /// The agent's own lasting errors.
     pub agent_errors: Vec<String>,
     /// The objects that concern foreign meshes.
@@ -201,6 +206,8 @@ pub enum ProxyFaultKind {
     Restarting,
     /// It listens on another port than its pod declares.
     WrongPort,
+    /// Connections of its pod bypass it, or reach it with a rewritten address.
+    Bypassed,
 }
 
 /// The role of a proxy.

@@ -61,7 +61,10 @@ impl SummaryStore {
             self.evict_for_new_connection(key.0);
         }
         self.remove(key);
-        let request_weight = estimate_request_bytes(&summary.requests);
+        let request_weight = estimate_request_bytes(&summary.requests)
+            + summary.recent_requests.as_ref().map_or(0, estimate_request_bytes)
+            + size_of_val(&summary.connection_dependencies[..])
+            + summary.connection_dependencies.len() * 2 * NAME_OVERHEAD_BYTES;
         let weight = estimate_bytes(&summary) + request_weight;
         self.weight += weight;
         self.last += 1;
@@ -128,7 +131,9 @@ impl SummaryStore {
     fn drop_largest_requests(&mut self) -> bool {
         let largest = self.held.values_mut().max_by_key(|stored| stored.request_weight);
         let Some(stored) = largest.filter(|stored| stored.request_weight > 0) else { return false };
-        let requests = &mut Arc::make_mut(&mut stored.summary).requests;
+        let summary = Arc::make_mut(&mut stored.summary);
+        (summary.recent_requests, summary.connection_dependencies) = (None, Vec::new());
+        let requests = &mut summary.requests;
         let counts = requests.edges.iter().map(|(_, counts)| counts.requests);
         let omitted = counts.fold(requests.omitted, u64::saturating_add);
         *requests = RequestSummary { period_ms: requests.period_ms, omitted, ..RequestSummary::default() };

@@ -5,7 +5,7 @@
 //! replicas report as disconnected are omitted, because they may have moved to that replica.
 
 use sealane_core::diagnostics::foreign::ForeignReport;
-use sealane_core::diagnostics::requests::{RequestSummary, RequestTally};
+use sealane_core::diagnostics::requests::{RECENT_WINDOW_MS, RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
     ProxySummary, SidecarFault, TrafficStats, UnknownServiceLookup,
@@ -56,6 +56,11 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     let summary = ClusterHealthSummary {
         route_coverage: supports_routes.then(|| coverage.into_iter().cloned().collect()),
         requests: requests(&pieces),
+        recent_requests: recent_requests(&pieces),
+        connection_dependencies: pieces
+            .iter()
+            .flat_map(|piece| piece.summary.connection_dependencies.clone())
+            .collect(),
         agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
         foreign: foreign(&pieces),
         more_foreign: pieces.iter().map(|piece| piece.summary.more_foreign).max().unwrap_or(0),
@@ -86,6 +91,15 @@ fn requests(pieces: &[ReplicaSummary]) -> RequestSummary {
         routing_objects: routing_objects.cloned().unwrap_or_default(),
         ..sum.into_summary(period_ms)
     }
+}
+
+/// `None` unless every replica reports them.
+fn recent_requests(pieces: &[ReplicaSummary]) -> Option<RequestSummary> {
+    let mut sum = RequestTally::default();
+    for piece in pieces {
+        sum.add(piece.summary.recent_requests.as_ref()?);
+    }
+    Some(sum.into_summary(RECENT_WINDOW_MS))
 }
 
 /// Merges and deduplicates sidecar faults. A sidecar connects to one replica, so it is disconnected only if every replica

@@ -6,6 +6,7 @@ use super::field::{check_max_len, list, name, optional, required, texts, to_list
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use prost::Message;
+use sealane_core::diagnostics::dependencies::{ConnectionDependency, MAX_CONNECTION_DEPENDENCIES};
 use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
@@ -43,7 +44,7 @@ wire_enum!(
     wire::RouteGap,
     [CallersWithoutProxy, Overridden, NotReported, NotApplied, OutdatedProxies, OutdatedAgent]
 );
-wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, WrongPort]);
+wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, WrongPort, Bypassed]);
 wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
     CallFailureReason,
@@ -79,6 +80,8 @@ impl Wire for ClusterHealthSummary {
             sidecar_faults: to_list(&self.sidecar_faults),
             undeclared_http: to_list(&self.undeclared_http),
             requests: to_optional(&self.requests),
+            recent_requests: self.recent_requests.as_ref().map(Wire::to_wire),
+            connection_dependencies: to_list(&self.connection_dependencies),
             agent_errors: self.agent_errors.clone(),
             foreign: to_list(&self.foreign),
             route_coverage: self
@@ -90,6 +93,9 @@ impl Wire for ClusterHealthSummary {
 
     fn from_wire(mut m: wire::Summary) -> Result<Self, InvalidMessage> {
         let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
+        let recent_requests = optional(m.recent_requests.take(), "recent_requests")?;
+        let dependencies = std::mem::take(&mut m.connection_dependencies);
+        check_max_len(&dependencies, MAX_CONNECTION_DEPENDENCIES, "connection_dependencies")?;
         check_encoded_size(&m, MAX_SUMMARY_BYTES)?;
         m.proxies.retain(|proxy| wire::ProxyRole::try_from(proxy.role).is_ok());
         m.failures.retain(is_known);
@@ -123,6 +129,8 @@ impl Wire for ClusterHealthSummary {
             undeclared_http: list(m.undeclared_http, "undeclared_http")?,
             foreign: list(m.foreign, "foreign")?,
             requests,
+            recent_requests,
+            connection_dependencies: list(dependencies, "connection_dependencies")?,
             agent_errors: m
                 .agent_errors
                 .into_iter()
@@ -145,6 +153,26 @@ impl Wire for RouteCoverage {
         Ok(RouteCoverage {
             service: required(m.service, "service")?,
             gaps: m.gaps.into_iter().map(route_gap).collect(),
+        })
+    }
+}
+
+impl Wire for ConnectionDependency {
+    type Message = wire::ConnectionDependency;
+
+    fn to_wire(&self) -> wire::ConnectionDependency {
+        wire::ConnectionDependency {
+            caller: Some(self.caller.to_wire()),
+            service: Some(self.service.to_wire()),
+            failures: self.failures,
+        }
+    }
+
+    fn from_wire(m: wire::ConnectionDependency) -> Result<Self, InvalidMessage> {
+        Ok(ConnectionDependency {
+            caller: required(m.caller, "caller")?,
+            service: required(m.service, "service")?,
+            failures: m.failures,
         })
     }
 }

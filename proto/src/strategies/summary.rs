@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
 use sealane_core::diagnostics::requests::{
     EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, RequestCounts, RequestEdge,
@@ -32,6 +33,7 @@ fn proxy() -> impl Strategy<Value = ProxySummary> {
         ProxyFaultKind::Limit,
         ProxyFaultKind::Restarting,
         ProxyFaultKind::WrongPort,
+        ProxyFaultKind::Bypassed,
     ]);
     let fault =
         (kind, text(), text()).prop_map(|(kind, message, address)| ProxyFault { kind, message, address });
@@ -271,6 +273,8 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 route_coverage,
                 (requests, agent_errors, foreign),
             )| ClusterHealthSummary {
+                recent_requests: (more_proxies % 2 == 0).then(|| requests.clone()),
+                connection_dependencies: dependencies_of(&requests),
                 requests,
                 agent_errors,
                 foreign,
@@ -289,6 +293,17 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 route_coverage,
             },
         )
+}
+
+fn dependencies_of(requests: &RequestSummary) -> Vec<ConnectionDependency> {
+    let edges = requests.edges.iter().cloned();
+    edges
+        .map(|(edge, counts)| ConnectionDependency {
+            caller: edge.service,
+            service: edge.backend,
+            failures: counts.failures,
+        })
+        .collect()
 }
 
 /// A proxy's connection stats.

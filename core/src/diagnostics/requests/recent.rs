@@ -1,0 +1,45 @@
+//! The requests of the last seconds. The counts of a minute do not show whether errors have stopped.
+
+use super::{MAX_SUMMARY_CAUSES, RequestCounts, RequestSummary};
+use crate::name::ServiceKey;
+use std::collections::BTreeSet;
+
+/// The period of recent requests.
+pub const RECENT_WINDOW_MS: u64 = 20_000;
+/// The most edges and pods together.
+const MAX_RECENT_ENTRIES: usize = 500;
+
+impl RequestCounts {
+    /// Whether a request failed, was refused or got no response.
+    #[must_use]
+    pub fn has_errors(&self) -> bool {
+        self.failures > 0 || self.refused > 0 || self.unanswered > 0
+    }
+}
+
+impl RequestSummary {
+    /// The backends of the edges and pods that [have errors](RequestCounts::has_errors).
+    #[must_use]
+    pub fn backends_with_errors(&self) -> BTreeSet<&ServiceKey> {
+        let edges = self.edges.iter().map(|(edge, counts)| (&edge.backend, counts));
+        let all = edges.chain(self.pods.iter().map(|pod| (&pod.service, &pod.counts)));
+        all.filter(|(_, counts)| counts.has_errors()).map(|(backend, _)| backend).collect()
+    }
+
+    /// Keeps only the counts of the backends with errors in the last `minute`. `None` if they are too many: a missing entry
+    /// would mean that its errors have stopped.
+    #[must_use]
+    pub fn into_recent(mut self, minute: &RequestSummary) -> Option<RequestSummary> {
+        let backends = minute.backends_with_errors();
+        self.edges.retain(|(edge, _)| backends.contains(&edge.backend));
+        self.pods.retain(|pod| backends.contains(&pod.service));
+        self.ejections.clear();
+        for error in &mut self.proxy_errors {
+            error.message.clear();
+            error.request.clear();
+        }
+        let fits = self.edges.len() + self.pods.len() <= MAX_RECENT_ENTRIES
+            && self.proxy_errors.len() < MAX_SUMMARY_CAUSES;
+        fits.then_some(self)
+    }
+}
