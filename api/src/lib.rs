@@ -518,12 +518,12 @@ impl Service {
         problems.iter().find(|problem| problem.severity > Severity::Notice && self.is_affected_by(problem))
     }
 
-    /// Whether a problem is about the service, or cuts off all its ready endpoints.
+    /// Whether a problem concerns the service, or cuts off all its ready endpoints.
     #[must_use]
     pub fn is_affected_by(&self, problem: &Problem) -> bool {
         let ProblemSubject { kind, name, .. } = &problem.subject;
         match kind.as_str() {
-            "service" => name.split_once('/') == Some((&self.namespace, &self.name)),
+            _ if problem.concerns(&format!("{}/{}", self.namespace, self.name)) => true,
             "cluster" if problem.cuts_off_cluster() => {
                 let serves = |export: &Export| export.cluster != *name && export.valid && export.ready > 0;
                 self.exports.iter().any(|export| export.cluster == *name) && !self.exports.iter().any(serves)

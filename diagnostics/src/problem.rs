@@ -8,7 +8,6 @@ mod certificates;
 mod clusters;
 mod context;
 mod detect;
-mod error_rates;
 mod exports;
 mod foreign;
 mod formatting;
@@ -17,6 +16,7 @@ mod imports;
 mod manifests;
 mod networks;
 mod refused_clients;
+mod requests;
 mod root_causes;
 mod servers;
 mod sidecars;
@@ -28,17 +28,17 @@ mod unexplained_calls;
 pub use calls::ONGOING_FAILURE_WINDOW_MS;
 pub use context::is_unheard;
 pub use detect::find;
-pub use error_rates::error_rate_severity;
 pub use exports::misspelling;
 pub use networks::PodCidrOverlap;
 pub use refused_clients::{ClientRefusal, RefusalReason, RefusedClient};
+pub use requests::{TrafficHistory, error_rate_severity};
 
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::State;
 use sealane_core::time::{Millis, Revision};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -58,6 +58,8 @@ pub struct Problem {
     pub since: Option<Millis>,
     /// The problem's impact, as a sentence.
     pub affects: String,
+    /// The services other than the subject whose traffic fails or is slow because of the problem.
+    pub affected_services: BTreeSet<ServiceKey>,
     /// The fault and its cause, as a sentence that names the component.
     pub message: String,
     /// The recommended fix. Commands and identifiers are in backticks. Put only validated names into a command.
@@ -65,6 +67,22 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// The subject, if it is a service, and the affected services.
+    pub fn services(&self) -> impl Iterator<Item = &ServiceKey> {
+        self.subject.service().into_iter().chain(&self.affected_services)
+    }
+
+    /// Whether a service is the subject or one of the affected services.
+    #[must_use]
+    pub fn concerns(&self, service: &ServiceKey) -> bool {
+        self.subject.service() == Some(service) || self.affected_services.contains(service)
+    }
+
+    /// Whether the problem can be why the traffic to its services suffers. Every error can.
+    fn affects_traffic(&self) -> bool {
+        self.code.affects_traffic() || self.severity == ProblemSeverity::Error
+    }
+
     /// Replaces the backtick placeholders in quoted untrusted text (see [`formatting::quote_untrusted`]). Plain-text fields
     /// get real backticks. In markup the backticks are escaped, so that quoted text never opens or closes a code span.
     fn resolve_quoted_backticks(&mut self) {
@@ -120,6 +138,15 @@ pub enum AffectedObject {
 }
 
 impl AffectedObject {
+    /// The service, if the object is one.
+    #[must_use]
+    pub fn service(&self) -> Option<&ServiceKey> {
+        match self {
+            AffectedObject::Service(service, _) => Some(service),
+            _ => None,
+        }
+    }
+
     /// The subject's kind, name and cluster, as in API responses.
     #[must_use]
     pub fn parts(&self) -> (&'static str, String, Option<&ClusterName>) {
@@ -229,6 +256,24 @@ codes! {
     ApplicationHangs = "application-hangs",
     /// Many of the HTTP or gRPC requests to a service fail.
     HighErrorRate = "high-error-rate",
+    /// A service, or some of its pods, is much slower than in the last hour.
+    HighLatency = "high-latency",
+    /// Requests exceed the timeout of their route.
+    RequestTimeout = "request-timeout",
+    /// A rate limit refuses requests.
+    RateLimited = "rate-limited",
+    /// A circuit breaker rejects requests.
+    CircuitBreakerOpen = "circuit-breaker-open",
+    /// A service has routes, and requests match none of their rules.
+    NoRouteMatches = "no-route-matches",
+    /// Proxies refuse malformed requests, or a service has begun to answer nearly all requests with a client error.
+    ClientErrors = "client-errors",
+    /// Requests fail because of an invalid route.
+    RouteFailsRequests = "route-fails-requests",
+    /// A TrafficPolicy injects a fault.
+    FaultInjected = "fault-injected",
+    /// An access rule cannot be checked.
+    AccessCheckUnavailable = "access-check-unavailable",
     /// A service has no ready endpoint anywhere.
     NoEndpoints = "no-endpoints",
     /// Clusters export a service differently.
@@ -262,6 +307,33 @@ codes! {
 }
 
 impl Code {
+    /// Whether the code is about requests or connections that fail, are refused or are slow, whatever its severity.
+    #[must_use]
+    pub const fn affects_traffic(self) -> bool {
+        matches!(
+            self,
+            Code::ClusterGone
+                | Code::GatewayUnreachable
+                | Code::ProxyAtLimit
+                | Code::SidecarUnreachable
+                | Code::ApplicationRefuses
+                | Code::ApplicationHangs
+                | Code::HighErrorRate
+                | Code::HighLatency
+                | Code::RequestTimeout
+                | Code::RateLimited
+                | Code::CircuitBreakerOpen
+                | Code::NoRouteMatches
+                | Code::ClientErrors
+                | Code::RouteFailsRequests
+                | Code::FaultInjected
+                | Code::AccessCheckUnavailable
+                | Code::NoEndpoints
+                | Code::CallerNotAllowed
+                | Code::CallsFail
+        )
+    }
+
     /// Looks up a problem code by name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Code> {
@@ -294,6 +366,8 @@ pub struct DiagnosisInput<'a> {
     pub administrator: Option<(String, Millis)>,
     /// Certificate expiries that are not in the state.
     pub certificates: CertificateExpiries,
+    /// What earlier diagnoses saw of the traffic.
+    pub traffic_history: &'a TrafficHistory,
 }
 
 /// Certificate expiries that are not in the state. The caller supplies them, because core parses no certificates.

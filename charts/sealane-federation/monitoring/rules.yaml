@@ -329,6 +329,72 @@ groups:
           description: >-
             `sealane status` names the services and their pods.
           runbook_url: docs/troubleshoot/problems.md#high-error-rate
+      - alert: SealaneHighLatency
+        expr: >-
+          max(sealane_federation_problems{code="high-latency",severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: high-latency}
+        annotations:
+          summary: >-
+            {{ $value }} services are much slower than in the last hour
+          description: >-
+            `sealane status` names the services and their pods.
+          runbook_url: docs/troubleshoot/problems.md#high-latency
+      - alert: SealaneRequestsTimeOut
+        expr: >-
+          max(sealane_federation_problems{code="request-timeout",severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: request-timeout}
+        annotations:
+          summary: >-
+            Requests to {{ $value }} services time out
+          description: >-
+            `sealane status` names the services and their routes.
+          runbook_url: docs/troubleshoot/problems.md#request-timeout
+      - alert: SealaneRateLimited
+        expr: >-
+          max(sealane_federation_problems{code="rate-limited",severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: rate-limited}
+        annotations:
+          summary: >-
+            Rate limits refuse many requests to {{ $value }} services
+          description: >-
+            `sealane status` names the services and their policies.
+          runbook_url: docs/troubleshoot/problems.md#rate-limited
+      - alert: SealaneCircuitBreakerOpen
+        expr: >-
+          max(sealane_federation_problems{code="circuit-breaker-open",severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: circuit-breaker-open}
+        annotations:
+          summary: >-
+            Circuit breakers reject requests to {{ $value }} services
+          description: >-
+            `sealane status` names the services and their policies.
+          runbook_url: docs/troubleshoot/problems.md#circuit-breaker-open
+      - alert: SealaneNoRouteMatches
+        expr: >-
+          max(sealane_federation_problems{code="no-route-matches",severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: no-route-matches}
+        annotations:
+          summary: >-
+            Requests to {{ $value }} services match no route
+          description: >-
+            `sealane status` names the services and the requests.
+          runbook_url: docs/troubleshoot/problems.md#no-route-matches
+      - alert: SealaneClientErrors
+        expr: >-
+          max(sealane_federation_problems{code="client-errors",severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: client-errors}
+        annotations:
+          summary: >-
+            Unusually many requests to {{ $value }} services get a client error
+          description: >-
+            `sealane status` names the services and the errors.
+          runbook_url: docs/troubleshoot/problems.md#client-errors
       - alert: SealaneProxyAtLimit
         expr: >-
           max(sealane_federation_problems{code="proxy-at-limit"}) > 0
@@ -443,7 +509,7 @@ groups:
           runbook_url: docs/troubleshoot/problems.md#importer-not-allowed
       - alert: SealaneCallersNotAllowed
         expr: >-
-          max(sealane_federation_problems{code="caller-not-allowed"}) > 0
+          max(sealane_federation_problems{code="caller-not-allowed",severity!="notice"}) > 0
         for: 10m
         labels: {severity: warning, code: caller-not-allowed}
         annotations:

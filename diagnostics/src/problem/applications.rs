@@ -105,7 +105,8 @@ fn application_problem(
     let addresses: BTreeSet<&str> = calls.iter().map(|call| call.failure.address.as_str()).collect();
     let affects_callers =
         impact.affects_callers() || !has_other_endpoints(context, (service, cluster), calls, addresses.len());
-    let others = if affects_callers { "" } else { "new calls go to the other endpoints of the service" };
+    let others =
+        if affects_callers { "" } else { "new connections go to the other endpoints of the service" };
     let at = list(addresses.into_iter().filter(|address| !address.is_empty()).map(quote_untrusted));
     let at = if at.is_empty() { at } else { format!(" at {at}") };
     let on_kubernetes = context.facts.state.cluster_named(cluster).is_some_and(|c| c.uid.is_some());
@@ -113,7 +114,9 @@ fn application_problem(
     let (code, message, next_step) = match reason {
         CallFailureReason::ApplicationHangs => (
             Code::ApplicationHangs,
-            format!("the application of {service} does not answer{at} in {cluster}"),
+            format!(
+                "the application of {service} does not answer{at} in {cluster}. That it hangs is a guess"
+            ),
             format!("check the load and the log of the application in {cluster}, and restart it if it hangs"),
         ),
         _ => (
@@ -129,6 +132,7 @@ fn application_problem(
         severity: if affects_callers { ProblemSeverity::Error } else { ProblemSeverity::Warning },
         subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
         since: impact.since,
+        affected_services: Default::default(),
         affects: join_nonempty([impact.describe(), others.to_owned()]),
         message,
         next_step,
@@ -155,6 +159,7 @@ fn caller_denied_problem(
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
         since: impact.since,
+        affected_services: Default::default(),
         affects: impact.describe(),
         message: format!("{cluster} refuses callers of {service}{why}"),
         next_step: format!(

@@ -11,7 +11,7 @@ use sealane_core::diagnostics::summary::{
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::Cluster;
 use sealane_core::time::Millis;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// Failures older than this are ignored.
@@ -327,6 +327,7 @@ pub(super) struct FailureImpact<'a> {
     /// Failure counts by calling cluster, as (reported by the caller, reported by the called side). Both count the same
     /// calls.
     callers: BTreeMap<Option<&'a ClusterName>, (u64, u64)>,
+    services: BTreeSet<&'a ServiceKey>,
     /// The time of the first failed call.
     pub(super) since: Option<Millis>,
     /// Whether calls are still failing.
@@ -336,6 +337,7 @@ pub(super) struct FailureImpact<'a> {
 impl<'a> FailureImpact<'a> {
     pub(super) fn add(&mut self, report: &ReportedFailure<'a>) {
         let count = report.failure.count;
+        self.services.insert(&report.failure.service);
         match report.failure.side {
             ConnectionSide::Calling => {
                 let counts = self.callers.entry(Some(report.reporter)).or_default();
@@ -358,12 +360,18 @@ impl<'a> FailureImpact<'a> {
         }
         self.since = self.since.into_iter().chain(other.since).min();
         self.ongoing |= other.ongoing;
+        self.services.extend(other.services);
         self
     }
 
     /// The clusters that the failed calls came from, if known.
     pub(super) fn callers(&self) -> impl Iterator<Item = &'a ClusterName> {
         self.callers.keys().copied().flatten()
+    }
+
+    /// The services whose calls failed.
+    pub(super) fn services(&self) -> BTreeSet<ServiceKey> {
+        self.services.iter().copied().cloned().collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -392,11 +400,16 @@ impl<'a> FailureImpact<'a> {
         }
         let callers = list(self.callers());
         let from = if callers.is_empty() { String::new() } else { format!(" from {callers}") };
-        let failed = format!("{}{from} failed in the last minute", pluralize(self.count(), "call"));
-        if self.ongoing {
-            failed
-        } else {
-            format!("{failed}, but none in the last {} seconds", ONGOING_FAILURE_WINDOW_MS / 1_000)
+        format!("{}{from} failed {}", pluralize(self.count(), "connection"), describe_window(self.ongoing))
+    }
+}
+
+/// Says when failures were counted, and whether they are over.
+pub(super) fn describe_window(is_ongoing: bool) -> String {
+    match is_ongoing {
+        true => "in the last minute".to_owned(),
+        false => {
+            format!("in the last minute, but none in the last {} seconds", ONGOING_FAILURE_WINDOW_MS / 1_000)
         }
     }
 }

@@ -5,7 +5,9 @@ use super::context::DiagnosisContext;
 use super::formatting::{join_nonempty, list, quote_untrusted};
 use super::sidecars::PodSet;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
-use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide, ProxyRole, ProxySummary};
+use sealane_core::diagnostics::summary::{
+    CallFailureReason, ConnectionSide, ProxyFaultKind, ProxyRole, ProxySummary,
+};
 use sealane_core::name::ClusterName;
 use sealane_core::state::{Cluster, JoinTokenRecord, Lease, TokenScope};
 use sealane_core::time::{Millis, humanize_seconds};
@@ -39,6 +41,8 @@ pub(super) fn find<'a>(
             proxy.disconnected_ms.is_none() || !unreached.contains(&(&cluster.name, proxy.pod.as_str()))
         });
         problems.extend(expired(context, calls, cluster, &ended));
+        let uncaptured: Vec<_> = valid.extract_if(.., |proxy| is_bypassed(proxy)).collect();
+        problems.extend(bypassed(&cluster.name, &uncaptured));
         problems.extend(outdated(context, cluster, &valid));
     }
     problems.extend(context.clusters().filter_map(|cluster| agent(context, cluster)));
@@ -136,6 +140,7 @@ fn expired<'a>(
             severity: ProblemSeverity::Error,
             subject,
             since,
+            affected_services: impact.services(),
             affects: join_nonempty([impact.describe(), "new connections through this proxy fail".to_owned()]),
             message,
             next_step: format!(
@@ -181,31 +186,31 @@ fn outdated(context: &DiagnosisContext<'_>, cluster: &Cluster, proxies: &[&Proxy
             }
             _ => {
                 let pods = list(proxies.iter().map(|proxy| quote_untrusted(&proxy.pod)));
-                let what = match proxies.iter().copied().all(has_capture_gap) {
-                    true => "do not capture all ports that their policies cover",
-                    false => "are out of sync with their agent",
-                };
-                format!("{} proxies in {name} {what}: {pods}", proxies.len())
+                format!(
+                    "{} proxies in {name} are out of sync with their agent, or report an error: {pods}",
+                    proxies.len()
+                )
             }
         };
         let log = format!("check the proxy's log, and whether it can reach the agent of {name}");
         let (affects, next_step) = match proxies.iter().any(|proxy| is_disconnected(proxy)) {
             true => (
-                "its pod: if the proxy has stopped, calls to and from the pod fail. If it is running, it \
+                "its pod: if the proxy has stopped, connections to and from the pod fail. If it is running, it \
                  gets no configuration updates",
                 format!("start the proxy if it has stopped. Otherwise {log}"),
             ),
-            false if proxies.iter().copied().all(has_capture_gap) => (
-                "its pod: plaintext callers bypass the proxy, so AccessPolicies neither refuse nor report them",
-                "replace the pod. Outside Kubernetes, capture its inbound ports and start the proxy with --capture-inbound".to_owned(),
+            false if !proxies.iter().any(|proxy| proxy.behind) => (
+                "its pod, as the error says",
+                "follow the error, which the proxy's log has in full".to_owned(),
             ),
-            false => ("the pods behind it: it sends calls to outdated endpoints", log),
+            false => ("the pods behind it: it sends traffic to outdated endpoints", log),
         };
         Problem {
             code: Code::ProxyOutdated,
             severity: ProblemSeverity::Warning,
             subject,
             since: proxies.iter().filter_map(|proxy| Some(context.ago(proxy.disconnected_ms?))).min(),
+            affected_services: Default::default(),
             affects: affects.to_owned(),
             message,
             next_step,
@@ -214,9 +219,29 @@ fn outdated(context: &DiagnosisContext<'_>, cluster: &Cluster, proxies: &[&Proxy
     subjects(name, &late).into_iter().map(problem).collect()
 }
 
-/// Whether a proxy is up to date, but reports that plaintext callers bypass it. Its summary has only the error's text.
-fn has_capture_gap(proxy: &ProxySummary) -> bool {
-    !proxy.behind && proxy.disconnected_ms.is_none() && proxy.error.contains("callers without a proxy ")
+/// Whether a proxy is up to date, but reports that connections bypass it.
+fn is_bypassed(proxy: &ProxySummary) -> bool {
+    !proxy.behind
+        && proxy.disconnected_ms.is_none()
+        && proxy.fault.as_ref().is_some_and(|fault| fault.kind == ProxyFaultKind::Bypassed)
+}
+
+fn bypassed(cluster: &ClusterName, proxies: &[&ProxySummary]) -> Vec<Problem> {
+    let problem = |(subject, proxies): (AffectedObject, Vec<&ProxySummary>)| {
+        let pods = list(proxies.iter().map(|proxy| quote_untrusted(&proxy.pod)));
+        let reasons: BTreeSet<_> = proxies.iter().map(|proxy| quote_untrusted(&proxy.error)).collect();
+        Problem {
+            code: Code::SidecarBypassed,
+            severity: ProblemSeverity::Warning,
+            subject,
+            since: None,
+            affected_services: Default::default(),
+            affects: "these connections: routes and policies do not apply to them".to_owned(),
+            message: format!("connections of {pods} in {cluster} bypass the proxy: {}", list(reasons)),
+            next_step: "fix the cause in the message, then replace the pods".to_owned(),
+        }
+    };
+    subjects(cluster, proxies).into_iter().map(problem).collect()
 }
 
 fn agent(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<Problem> {
@@ -227,6 +252,7 @@ fn agent(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<Problem> {
         severity: severity(context, end),
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
+        affected_services: Default::default(),
         affects: format!("{name}: without a certificate, its agent cannot connect to the servers"),
         message: format!("the certificate of the agent of {name} {ends}, and the agent has not renewed it"),
         next_step: format!("check the log of the agent of {name} for the cause"),
@@ -243,6 +269,7 @@ fn roots(context: &DiagnosisContext<'_>) -> Vec<Problem> {
             severity: severity(context, end),
             subject: AffectedObject::Federation,
             since: None,
+            affected_services: Default::default(),
             affects: "all servers, agents and administrators".to_owned(),
             message: format!(
                 "the root certificate of the federation {ends}, along with all certificates that it signed"
@@ -258,6 +285,7 @@ fn roots(context: &DiagnosisContext<'_>) -> Vec<Problem> {
             severity: severity(context, end),
             subject: AffectedObject::Cluster(name.clone()),
             since: None,
+            affected_services: Default::default(),
             affects: format!("{name}: all its proxies"),
             message: format!("the root certificate of {name} {ends}"),
             next_step: "run `sealane agent rotate-root` where its agent runs, or renew the authority that the agent has from \
@@ -289,6 +317,7 @@ fn servers(context: &DiagnosisContext<'_>) -> Vec<Problem> {
             severity: severity(context, end),
             subject: AffectedObject::Server(*id),
             since: None,
+            affected_services: Default::default(),
             affects: "clients of this server".to_owned(),
             message,
             next_step,
@@ -338,6 +367,7 @@ fn expired_token(context: &DiagnosisContext<'_>, subject: AffectedObject, end: M
         code: Code::JoinTokenExpired,
         severity: ProblemSeverity::Notice,
         since: Some(end),
+        affected_services: Default::default(),
         affects: format!("{subject}: it has not joined"),
         message: format!("the join token for {subject} expired {age} ago without being used"),
         next_step: format!("run `sealane token create {option}`, and join with the new token"),
@@ -353,6 +383,7 @@ fn administrator(context: &DiagnosisContext<'_>) -> Option<Problem> {
         severity: severity(context, *end),
         subject: AffectedObject::Administrator(quote_untrusted(name)),
         since: None,
+        affected_services: Default::default(),
         affects: "you: the servers will reject your commands".to_owned(),
         message: format!("your own certificate, as {}, {ends}", quote_untrusted(name)),
         next_step: format!(

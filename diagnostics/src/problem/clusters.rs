@@ -69,7 +69,7 @@ pub(super) fn failover_text(
     let has_any = clusters.into_iter().any(|cluster| state.services_of(cluster).next().is_some());
     match only {
         [] if !has_any => "no callers in other clusters: it exports no service".to_owned(),
-        [] => "calls go to other clusters that export the same services".to_owned(),
+        [] => "traffic goes to other clusters that export the same services".to_owned(),
         _ => format!("no other cluster has {}", list(only)),
     }
 }
@@ -99,7 +99,7 @@ fn most_silent<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>)
     let affects = match context.cut_off.len() {
         0 if is_failing => "no cluster is withdrawn".to_owned(),
         0 => {
-            "these clusters: they neither send nor receive updates; no failed call was reported, and no cluster is withdrawn".to_owned()
+            "these clusters: they neither send nor receive updates; no failed connection was reported, and no cluster is withdrawn".to_owned()
         }
         _ => join_nonempty([impact.describe(), failover_text(context, context.cut_off.iter().copied(), &only)]),
     };
@@ -108,6 +108,7 @@ fn most_silent<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>)
         severity: if impact.is_empty() && only.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error },
         subject: AffectedObject::Federation,
         since: Some(since),
+        affected_services: impact.services(),
         affects,
         message: format!("the servers lost contact with {who} at the same time, {evidence}"),
         next_step: "check the network of the servers. If the clusters really are gone, run `sealane cluster expire-leases`"
@@ -122,6 +123,7 @@ fn never_connected(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: Some(cluster.joined),
+        affected_services: Default::default(),
         affects: format!("{name}: it exports and imports nothing yet"),
         message: format!("{name} has joined, but its agent has never opened a session"),
         next_step: format!(
@@ -149,6 +151,7 @@ fn gone<'a>(
         severity: ProblemSeverity::Error,
         subject: AffectedObject::Cluster(name.clone()),
         since: lease_expired_at(cluster),
+        affected_services: impact.services(),
         affects: join_nonempty([impact.describe(), failover_text(context, [cluster.id], &only)]),
         message: format!(
             "{name} is gone: neither the servers nor {others} can reach it, so other clusters no longer use it"
@@ -177,8 +180,11 @@ fn silent<'a>(
         (_, 0) => format!("its gateways answer {others}"),
         _ => format!("its gateways answer {others}, and not {cut}"),
     };
-    let go_on =
-        if calls.are_failing(name) || !down.is_empty() { "" } else { "no failed call was reported, but " };
+    let go_on = if calls.are_failing(name) || !down.is_empty() {
+        ""
+    } else {
+        "no failed connection was reported, but "
+    };
     let lasting = format!(
         "{go_on}its changes are not published, it receives no updates, and after 12 hours the certificates \
          of its proxies begin to expire"
@@ -188,6 +194,7 @@ fn silent<'a>(
         severity: if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error },
         subject: AffectedObject::Cluster(name.clone()),
         since: lease_expired_at(cluster),
+        affected_services: impact.services(),
         affects: join_nonempty([impact.describe(), lasting]),
         message: format!("the servers receive no heartbeats from the agent of {name}; {reached}"),
         next_step: format!(
@@ -232,6 +239,7 @@ fn view_outdated(
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: Some(context.ago(late)),
+        affected_services: Default::default(),
         affects: format!("{name}: it calls outdated endpoints"),
         message: format!("the agent of {name} is not applying the view from the servers{applied}"),
         next_step: format!("check `view` in the /status of the agent of {name}, and its log"),

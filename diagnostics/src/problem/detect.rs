@@ -6,10 +6,11 @@
 use super::calls::FailureIndex;
 use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
+use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem};
 use super::{
-    applications, certificates, clusters, error_rates, exports, foreign, gateways, imports, manifests,
-    networks, refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
+    applications, certificates, clusters, exports, foreign, gateways, imports, manifests, networks,
+    refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
@@ -19,6 +20,7 @@ use std::cmp::Reverse;
 pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     let context = DiagnosisContext::new(facts);
     let mut calls = FailureIndex::of(&context);
+    let requests = RequestDiagnosis::of(&context, &mut calls);
     let foreign = foreign::find(&context, &mut calls);
     let causes = root_causes::find(&context);
     let mut problems = servers::find(&context);
@@ -36,8 +38,8 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(imports::find(&context, &mut calls));
     problems.extend(unexplained_calls::find(&context, &calls));
     root_causes::absorb(&context, causes, &mut problems);
-    problems.extend(error_rates::find(&context, &calls, &problems));
     problems.extend(foreign);
+    let mut problems = requests.merge(&context, &calls, problems);
     problems.extend(undeclared_http::find(&context));
     problems.extend(refused_clients::find(&context, &problems));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);

@@ -160,6 +160,7 @@ fn refused(
         severity: if affects_callers { ProblemSeverity::Error } else { ProblemSeverity::Warning },
         subject: AffectedObject::Service(service.clone(), Some(name.clone())),
         since: impact.since,
+        affected_services: impact.services(),
         affects: join_nonempty([impact.describe(), asks, nobody]),
         message,
         next_step,
@@ -205,14 +206,16 @@ fn no_endpoints<'a>(
         (&service.namespace, &service.name, pluralize(unready as u64, "endpoint"));
     let (message, next_step) = match (unready, on_kubernetes) {
         (0, true) => (
-            format!("{service} has no endpoint in {names}: its selector matches no pod"),
+            format!("{service} has no endpoint in {names}: no pod is running, or its selector matches none"),
             format!(
                 "compare the selector of the Service with `kubectl -n {namespace} get pods --show-labels`, and start the pods"
             ),
         ),
         (0, false) => (
-            format!("{service} has no endpoint in {names}: no EndpointSlice has a label that names it"),
-            format!("give its EndpointSlice the label `kubernetes.io/service-name: {own}`, and an endpoint"),
+            format!("{service} has no endpoint in {names}: no EndpointSlice of it lists one"),
+            format!(
+                "start its pods, and list them in an EndpointSlice with the label `kubernetes.io/service-name: {own}`"
+            ),
         ),
         (_, true) => (
             format!("{service} has {endpoints} in {names}, and none is ready"),
@@ -229,6 +232,7 @@ fn no_endpoints<'a>(
         severity: if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error },
         subject: AffectedObject::Service(service.clone(), None),
         since: impact.since,
+        affected_services: impact.services(),
         affects: join_nonempty([impact.describe(), nobody.to_owned()]),
         message,
         next_step,
@@ -259,6 +263,7 @@ fn conflict<'a>(
         severity,
         subject: AffectedObject::Service(service.clone(), None),
         since: impact.since,
+        affected_services: impact.services(),
         affects: join_nonempty([
             impact.describe(),
             format!("all importers: the export of {} takes precedence", merged.oldest),

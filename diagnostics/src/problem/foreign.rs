@@ -60,10 +60,10 @@ fn problem(cluster: &ClusterName, report: &ForeignReport) -> Option<Problem> {
         ForeignKind::Mesh => (
             Code::ForeignMeshFailing,
             AffectedObject::Cluster(cluster.clone()),
-            format!("calls between {cluster} and the foreign mesh {}", object.name),
+            format!("connections between {cluster} and the foreign mesh {}", object.name),
         ),
         ForeignKind::Service => {
-            (Code::ForeignServiceFailing, service, format!("calls to {object} from {cluster}"))
+            (Code::ForeignServiceFailing, service, format!("connections to {object} from {cluster}"))
         }
         ForeignKind::Export => (Code::ForeignServiceFailing, service, format!("foreign callers of {object}")),
     };
@@ -77,5 +77,14 @@ fn problem(cluster: &ClusterName, report: &ForeignReport) -> Option<Problem> {
         }
     };
     let message = format!("{kind} {object}: {}", quote_untrusted(&report.message));
-    Some(Problem { code, severity, subject, since: None, affects, message, next_step: next_step.to_owned() })
+    Some(Problem {
+        code,
+        severity,
+        subject,
+        since: None,
+        affected_services: Default::default(),
+        affects,
+        message,
+        next_step: next_step.to_owned(),
+    })
 }

@@ -72,6 +72,7 @@ mod tests {
             severity: ProblemSeverity::Warning,
             subject: AffectedObject::Administrator(name.to_owned()),
             since: None,
+            affected_services: Default::default(),
             affects: name.to_owned(),
             message: name.to_owned(),
             next_step,

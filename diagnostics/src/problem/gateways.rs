@@ -130,6 +130,7 @@ fn mutual_partition_problem<'a>(
         severity: if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error },
         subject: AffectedObject::Cluster(one.clone()),
         since: partitioned_since(from),
+        affected_services: impact.services(),
         affects: join_nonempty([
             impact.describe(),
             format!("{one} and {two}: each calls the other only for services that no other cluster exports"),
@@ -192,6 +193,7 @@ fn egress_blocked_problems<'a>(
             severity: ProblemSeverity::Error,
             subject: AffectedObject::Cluster(name.clone()),
             since,
+            affected_services: impact.services(),
             affects: join_nonempty([impact.describe(), format!("{name}: it can reach only its own services")]),
             message: format!("{name} {verb}, though the gateways of {} respond to other clusters", list(&others)),
             next_step: format!(
@@ -354,6 +356,7 @@ fn unreachable<'a>(
         },
         subject: AffectedObject::Cluster(name.clone()),
         since: partitioned_since(from),
+        affected_services: impact.services(),
         affects: join_nonempty([impact.describe(), failover_text(context, [cluster.id], &only)]),
         message,
         next_step,
@@ -372,8 +375,9 @@ fn all_draining<'a>(
     let name = &cluster.name;
     let mut problem = unreachable(context, calls, cluster, gateways, from);
     if from.is_empty() && problem.severity == ProblemSeverity::Warning {
-        problem.affects =
-            format!("services that only {name} exports: new calls fail once its gateways stop listening");
+        problem.affects = format!(
+            "services that only {name} exports: new connections fail once its gateways stop listening"
+        );
     }
     let verb = if gateways.draining.len() == 1 { "is" } else { "are" };
     Problem {
@@ -440,7 +444,8 @@ fn one_down(cluster: &Cluster, gateways: &GatewayHealth) -> Problem {
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
-        affects: "none yet: calls go through the other gateways".to_owned(),
+        affected_services: Default::default(),
+        affects: "none yet: traffic goes through the other gateways".to_owned(),
         message: format!(
             "{down} of {} gateways of {name} {verb} down: {}",
             gateways.all,

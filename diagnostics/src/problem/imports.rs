@@ -107,6 +107,7 @@ fn namespace_problem(
         severity: severity(impact),
         subject: AffectedObject::Cluster(name.clone()),
         since: impact.since,
+        affected_services: impact.services(),
         affects: join_nonempty([
             impact.describe(),
             format!("programs in {name} request {services} and cannot reach it"),
@@ -129,6 +130,7 @@ fn not_admitted(
         severity: severity(impact),
         subject: AffectedObject::Service(service.clone(), None),
         since: impact.since,
+        affected_services: impact.services(),
         affects: join_nonempty([
             impact.describe(),
             format!("programs in {callers} request {service} and cannot reach it"),
@@ -137,7 +139,7 @@ fn not_admitted(
             "{service} is exported by {exporters} only to certain clusters, and not to {callers}"
         ),
         next_step: format!(
-            "to allow these calls, add {callers} to the annotation sealane.dev/importers of the \
+            "to allow these connections, add {callers} to the annotation sealane.dev/importers of the \
              ServiceExport in {exporters}"
         ),
     }

@@ -58,6 +58,7 @@ fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<P
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
+        affected_services: Default::default(),
         affects: format!("{name}: it ignores every change of its manifests until it can read them"),
         message: format!(
             "the agent of {name} cannot read its manifest directory: {}",
@@ -78,6 +79,7 @@ fn token_keys(cluster: &Cluster, observation: &ClusterObservation) -> Option<Pro
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
+        affected_services: Default::default(),
         affects: format!("{name}: the issuer's tokens get 503 once the proxies have no valid keys"),
         message: format!("the agent of {name} cannot fetch token keys for {}", quote_untrusted(first)),
         next_step: format!(
@@ -204,6 +206,7 @@ fn problem<'a>(
             |service| AffectedObject::Service(service, Some(name.clone())),
         ),
         since,
+        affected_services: Default::default(),
         affects: join_nonempty([impact_text, without, rest.to_owned()]),
         message: format!("the agent of {name} {message}"),
         next_step,
@@ -217,6 +220,7 @@ fn overflow_problem(cluster: &Cluster, more: usize) -> Problem {
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
+        affected_services: Default::default(),
         affects: format!(
             "{name}: the invalid parts of these objects are ignored, or their last valid versions stay in effect"
         ),

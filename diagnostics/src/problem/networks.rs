@@ -120,9 +120,10 @@ fn problem<'a>(
         severity: if affects_callers { ProblemSeverity::Error } else { ProblemSeverity::Warning },
         subject: AffectedObject::Cluster(name.clone()),
         since: impact.since,
+        affected_services: impact.services(),
         affects: join_nonempty([
             impact.describe(),
-            format!("calls from {name} to {names} and back: they fail or reach the wrong pod"),
+            format!("connections from {name} to {names} and back: they fail or reach the wrong pod"),
         ]),
         message,
         next_step,

@@ -151,6 +151,7 @@ impl ClientRefusal {
             severity: self.severity(now)?,
             subject,
             since: Some(self.first),
+            affected_services: Default::default(),
             affects: format!("{client}: {effect}"),
             message: format!("the servers refused {client}: {}", quote_untrusted(&self.message)),
             next_step: next_step.to_owned(),

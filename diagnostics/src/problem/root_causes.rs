@@ -121,6 +121,7 @@ pub(super) fn absorb(
             continue;
         }
         problem.since = consequences.iter().filter_map(|other| other.since).chain(problem.since).min();
+        problem.affected_services.extend(consequences.iter().flat_map(Problem::services).cloned());
         found.push(problem);
     }
     problems.extend(found);
@@ -133,6 +134,7 @@ fn wrong_clock(cluster: &Cluster, offset_ms: i64) -> Option<RootCause<'_>> {
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
+        affected_services: Default::default(),
         affects: format!("{name}: other clusters may refuse the certificates that its agent signs"),
         message: format!("the clock of the agent of {name} is {off} the clocks of the servers"),
         next_step: "set the clock of the agent's machine, and enable NTP: `timedatectl set-ntp true`"
@@ -158,6 +160,7 @@ fn duplicate_agent<'a>(
         severity: ProblemSeverity::Error,
         subject: AffectedObject::Cluster(name.clone()),
         since: Some(session.refused.filter(|_| context.facts.has_leader)?.1),
+        affected_services: Default::default(),
         affects:
             "the exports of the refused agent are not published, and the agents take turns when one restarts"
                 .to_owned(),
@@ -181,6 +184,8 @@ fn proxy_fault<'a>(
     let (code, severity, what, next_step) = match fault.kind {
         // The checks of gateways know whether another one works.
         ProxyFaultKind::Unresponsive if is_gateway => return None,
+        // The proxy works, so this causes no other problem.
+        ProxyFaultKind::Bypassed => return None,
         ProxyFaultKind::Unresponsive => (
             Code::SidecarUnreachable,
             ProblemSeverity::Error,
@@ -190,7 +195,7 @@ fn proxy_fault<'a>(
         ProxyFaultKind::WrongPort => (
             Code::SidecarUnreachable,
             ProblemSeverity::Warning,
-            format!("gets no calls: {seen}"),
+            format!("gets no connections: {seen}"),
             "give the pod's annotation and the sidecar's --inbound the same port",
         ),
         ProxyFaultKind::Limit => (
@@ -218,7 +223,8 @@ fn proxy_fault<'a>(
         severity,
         subject,
         since: proxy.disconnected_ms.map(|ms| context.ago(ms)),
-        affects: "calls through this proxy probably fail".to_owned(),
+        affected_services: Default::default(),
+        affects: "connections through this proxy probably fail".to_owned(),
         message: format!("{} {what}", describe_proxy(name, proxy)),
         next_step: next_step.to_owned(),
     };

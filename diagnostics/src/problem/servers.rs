@@ -86,10 +86,12 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
     let since = last_seen_ms.map(|ms| context.ago(ms));
     let disconnected = disconnected_since(context, since);
     let affects = match () {
-        () if !facts.has_leader => "no changes are possible; calls do not depend on the servers".to_owned(),
+        () if !facts.has_leader => {
+            "no changes are possible; traffic does not depend on the servers".to_owned()
+        }
         () if !disconnected.is_empty() => {
             format!(
-                "{}: no agent is connected to another server, so no updates are sent or received; calls do not depend on the servers",
+                "{}: no agent is connected to another server, so no updates are sent or received; traffic does not depend on the servers",
                 list(disconnected)
             )
         }
@@ -101,6 +103,7 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
         severity: severity(facts),
         subject: AffectedObject::Server(id),
         since,
+        affected_services: Default::default(),
         affects,
         message: format!("{} does not answer", describe_server(facts, id)),
         next_step: format!(
@@ -161,7 +164,8 @@ fn no_majority(facts: &DiagnosisInput<'_>, silent: &[ServerId], all: usize) -> P
         severity: ProblemSeverity::Error,
         subject: AffectedObject::Federation,
         since: None,
-        affects: "all clusters: they get no updates from each other, and none can join; calls do not depend on the servers"
+        affected_services: Default::default(),
+        affects: "all clusters: they get no updates from each other, and none can join; traffic does not depend on the servers"
             .to_owned(),
         message,
         next_step: next_step.to_owned(),
@@ -195,7 +199,7 @@ fn disk(facts: &DiagnosisInput<'_>, id: ServerId, health: &ServerHealthReport) -
     };
     let affects = match (code, facts.has_leader) {
         (Code::ServerDiskFull, false) => {
-            "all clusters: no changes are possible; calls do not depend on the servers"
+            "all clusters: no changes are possible; traffic does not depend on the servers"
         }
         (Code::ServerDiskFull, true) => "none yet: the other servers continue without this one",
         _ => "none yet; once it is full, the server stops participating",
@@ -203,7 +207,16 @@ fn disk(facts: &DiagnosisInput<'_>, id: ServerId, health: &ServerHealthReport) -
     let severity = if code == Code::ServerDiskFull { severity(facts) } else { ProblemSeverity::Warning };
     let (subject, affects, next_step) =
         (AffectedObject::Server(id), affects.to_owned(), next_step.to_owned());
-    Some(Problem { code, severity, subject, since: None, affects, message, next_step })
+    Some(Problem {
+        code,
+        severity,
+        subject,
+        since: None,
+        affected_services: Default::default(),
+        affects,
+        message,
+        next_step,
+    })
 }
 
 /// Whether the clock offset exceeds `max` milliseconds.
@@ -227,6 +240,7 @@ fn clock(facts: &DiagnosisInput<'_>, id: ServerId, clock_ms: Option<i64>) -> Opt
         severity: severity(facts),
         subject: AffectedObject::Server(id),
         since: None,
+        affected_services: Default::default(),
         affects: "clients of this server: it may refuse valid certificates".to_owned(),
         message: format!("the clock of {} is {off} the clocks of most servers", describe_server(facts, id)),
         next_step: SET_CLOCK_ADVICE.to_owned(),
@@ -239,7 +253,8 @@ fn ui_unavailable(facts: &DiagnosisInput<'_>, id: ServerId, why: &str) -> Proble
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Server(id),
         since: None,
-        affects: "users of the web UI on this server; clusters and calls do not need it".to_owned(),
+        affected_services: Default::default(),
+        affects: "users of the web UI on this server; clusters and traffic do not need it".to_owned(),
         message: format!(
             "{} does not serve its pages for people who sign in: {}",
             describe_server(facts, id),
@@ -275,6 +290,7 @@ fn common_clock(context: &DiagnosisContext<'_>) -> Option<Problem> {
         severity: ProblemSeverity::Warning,
         subject,
         since: None,
+        affected_services: Default::default(),
         affects: "all clusters: certificates and join tokens may expire too early or too late".to_owned(),
         message: format!("the {name} {off} those of most agents"),
         next_step: SET_CLOCK_ADVICE.to_owned(),

@@ -64,6 +64,7 @@ pub(super) fn find<'a>(
             severity: ProblemSeverity::Error,
             subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
             since: impact.since,
+            affected_services: Default::default(),
             affects: impact.describe(),
             message: format!("the sidecar of {service} {what}"),
             next_step: next_step.to_owned(),
@@ -136,7 +137,7 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
             Code::SidecarDisconnected,
             format!("the sidecar of pod {pod} in {cluster} is not connected to any agent"),
             "this pod: its sidecar gets no configuration or certificate. If the cluster was removed and added again, \
-             calls to and from the pod fail",
+             connections to and from the pod fail",
             "check that the chart has injection.enabled=true, then replace the pod",
         ),
         SidecarFaultKind::WorkerMissing => (
@@ -154,7 +155,7 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
         SidecarFaultKind::WorkerDegraded => (
             Code::WorkerDegraded,
             format!("the nodes of pods {pod} in {cluster} lack a kernel feature"),
-            "these pods, as the message says. Their calls are still encrypted and authorized",
+            "these pods, as the message says. Their connections are still encrypted and authorized",
             "load the kernel module and restart the DaemonSet sealane-node/sealane-node, or give the pods sidecars",
         ),
         SidecarFaultKind::InvalidAnnotation => (
@@ -178,6 +179,7 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Pod(cluster.clone(), pod),
         since: None,
+        affected_services: Default::default(),
         affects: affects.to_owned(),
         message: if fault.reason.is_empty() {
             what

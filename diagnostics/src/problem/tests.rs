@@ -2,11 +2,14 @@
 
 mod arbitrary;
 mod causes;
+mod chains;
 mod clusters;
 mod networks;
+mod requests;
 mod root_causes;
 mod services;
 mod sidecars;
+mod traffic;
 mod undeclared_http;
 
 use super::*;
@@ -30,6 +33,8 @@ struct DiagnosisFixture {
     clusters: BTreeMap<ClusterId, ClusterObservation>,
     administrator: Option<(String, Millis)>,
     certificates: CertificateExpiries,
+    now: Millis,
+    traffic_history: TrafficHistory,
 }
 
 impl DiagnosisFixture {
@@ -68,21 +73,28 @@ impl DiagnosisFixture {
             clusters: world.state.clusters.keys().map(|id| (*id, seen.clone())).collect(),
             administrator: None,
             certificates: CertificateExpiries::default(),
+            now: NOW,
+            traffic_history: TrafficHistory::default(),
             world,
         }
     }
 
     fn problems(&self) -> Vec<Problem> {
-        find(&DiagnosisInput {
+        find(&self.input())
+    }
+
+    fn input(&self) -> DiagnosisInput<'_> {
+        DiagnosisInput {
             state: &self.world.state,
-            now: NOW,
+            now: self.now,
             has_leader: self.has_leader,
             self_suspicion_since: self.suspected,
             servers: self.servers.clone(),
             clusters: self.clusters.clone(),
             administrator: self.administrator.clone(),
             certificates: self.certificates.clone(),
-        })
+            traffic_history: &self.traffic_history,
+        }
     }
 
     fn codes(&self) -> Vec<(Code, AffectedObject)> {
@@ -174,7 +186,16 @@ fn problem(
     [affects, message, next_step]: [&str; 3],
 ) -> Problem {
     let [affects, message, next_step] = [affects, message, next_step].map(str::to_owned);
-    Problem { code, severity, subject, since, affects, message, next_step }
+    Problem {
+        code,
+        severity,
+        subject,
+        since,
+        affected_services: Default::default(),
+        affects,
+        message,
+        next_step,
+    }
 }
 
 #[test]

@@ -49,7 +49,8 @@ fn notice(service: &ServiceKey, cluster: &Cluster, ports: &BTreeMap<u16, bool>) 
         severity: ProblemSeverity::Notice,
         subject: AffectedObject::Service(service.clone(), Some(cluster_name.clone())),
         since: None,
-        affects: "meshed callers: their calls are balanced by connection, and have no request metrics"
+        affected_services: Default::default(),
+        affects: "meshed callers: their requests are balanced by connection, and have no request metrics"
             .to_owned(),
         message: format!(
             "meshed pods send HTTP to port {} of {service}, which declares no protocol",

@@ -123,8 +123,9 @@ fn problem(
         severity: ProblemSeverity::Error,
         subject: AffectedObject::Service(service.clone(), to.cloned()),
         since: impact.since,
+        affected_services: Default::default(),
         affects: impact.describe(),
-        message: join_nonempty([format!("calls to {service}{there} failed: {why}"), expected]),
+        message: join_nonempty([format!("connections to {service}{there} failed: {why}"), expected]),
         next_step,
     }
 }

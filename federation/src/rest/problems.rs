@@ -18,7 +18,7 @@ use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_diagnostics::history::ServerHealthTracker;
 use sealane_diagnostics::problem::{
-    AffectedObject, CertificateExpiries, DiagnosisInput, Problem, ProblemSeverity, find,
+    AffectedObject, CertificateExpiries, DiagnosisInput, Problem, ProblemSeverity, TrafficHistory, find,
 };
 use sealane_trust::clock::{self, rfc3339};
 use std::collections::BTreeMap;
@@ -95,8 +95,11 @@ fn diagnose(serving: &ServerContext, collected: &CollectedObservations) -> Vec<P
         clusters: collected.clusters.clone(),
         administrator: None,
         certificates: expiry::certificate_expiries(&serving.pki, &state, &collected.servers),
+        traffic_history: &TrafficHistory::default(),
     };
-    let mut problems = find(&facts);
+    let mut history = serving.problem_cache.traffic_history();
+    history.record(&facts);
+    let mut problems = find(&DiagnosisInput { traffic_history: &history, ..facts });
     serving.problem_cache.since().update(Instant::now(), now, &mut problems);
     problems
 }
@@ -117,6 +120,7 @@ fn admin_certificate_problem(
         clusters: BTreeMap::new(),
         administrator: Some(administrator),
         certificates: CertificateExpiries::default(),
+        traffic_history: &TrafficHistory::default(),
     };
     let mut problems = find(&facts);
     serving.problem_cache.since().fill(Instant::now(), now, &mut problems);
@@ -201,7 +205,7 @@ fn to_api_problem(problem: &Problem) -> api::Problem {
         affects: problem.affects.clone(),
         message: problem.message.clone(),
         next_step: problem.next_step.clone(),
-        affected_services: Vec::new(),
+        affected_services: problem.affected_services.iter().map(ToString::to_string).collect(),
         last_change: None,
         docs: format!("/ui/problems/{}", problem.code),
     }
@@ -225,6 +229,7 @@ mod tests {
             severity: ProblemSeverity::Warning,
             subject: AffectedObject::Pod(ClusterName::parse("west").unwrap(), "shop/cart-1".to_owned()),
             since: Some(Millis(1_795_219_200_000)),
+            affected_services: Default::default(),
             affects: "calls".to_owned(),
             message: "it is lost".to_owned(),
             next_step: "look".to_owned(),

@@ -4,13 +4,14 @@ mod first_seen;
 
 use super::CollectedObservations;
 use first_seen::ProblemStartTracker;
-use sealane_diagnostics::problem::Problem;
+use sealane_diagnostics::problem::{Problem, TrafficHistory};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Caches the latest diagnosis, so that concurrent requests share it.
 #[derive(Debug, Default)]
 pub(crate) struct ProblemCache {
     since: Mutex<ProblemStartTracker>,
+    traffic_history: Mutex<TrafficHistory>,
     pub(crate) latest: tokio::sync::Mutex<CachedProblems>,
 }
 
@@ -22,6 +23,10 @@ pub(crate) struct CachedProblems {
 }
 
 impl ProblemCache {
+    pub(crate) fn traffic_history(&self) -> MutexGuard<'_, TrafficHistory> {
+        self.traffic_history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn since(&self) -> MutexGuard<'_, ProblemStartTracker> {
         self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -2,6 +2,7 @@
 
 pub mod balancing;
 pub mod canary;
+pub mod chain;
 pub mod dns;
 pub mod federation_root;
 pub mod http_mesh;

@@ -76,6 +76,7 @@ async fn administrators_context_ended(world: &FailureFixture) -> Result<()> {
 }
 
 async fn single_parts(world: &mut FailureFixture) -> Result<()> {
+    world.wait_for_baseline().await?;
     world.break_applications()?;
     world.break_manifests()?;
     let late = world.lab.path().join("south.token").to_string_lossy().into_owned();

@@ -165,6 +165,7 @@ proptest! {
             state: &world.state,
             now: Millis(now),
             has_leader,
+            traffic_history: &TrafficHistory::default(),
             self_suspicion_since: suspected.map(Millis),
             servers: (1..).map(ServerId).zip(servers).collect(),
             clusters: world.state.clusters.keys().copied().zip(seen).collect(),

@@ -207,7 +207,7 @@ fn called_side_reason_replaces_callers_generic_one() {
     bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 5);
     bench.summary("east").failures[0].message = "the handshake failed: InternalError".to_owned();
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
-    assert_eq!(found.affects, "5 calls from east failed in the last minute");
+    assert_eq!(found.affects, "5 connections from east failed in the last minute");
     assert!(found.message.ends_with("not reached at 10.0.0.1:8080: no route to host"), "{}", found.message);
 }
 
@@ -268,7 +268,7 @@ fn unexplained_failures_quote_the_proxies() {
     bench.summary("east").failures.push(limit);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!(found.code, Code::CallsFail);
-    assert_eq!(found.message, "calls to shop/cart in west failed: no local port is left");
+    assert_eq!(found.message, "connections to shop/cart in west failed: no local port is left");
 }
 
 #[test]
@@ -340,9 +340,15 @@ fn single_clusters_gateway_report_is_marked_unconfirmed() {
 #[test]
 fn capture_gap_is_not_described_as_outdated_endpoints() {
     let mut bench = DiagnosisFixture::shop();
-    let error = "callers without a proxy still reach the application".to_owned();
-    bench.summary("west").proxies = vec![ProxySummary { error, ..proxy(ProxyRole::Sidecar, "shop/cart-0") }];
+    use sealane_core::diagnostics::summary::{ProxyFault, ProxyFaultKind};
+    let error = "the network rewrites Service addresses".to_owned();
+    let fault =
+        Some(ProxyFault { kind: ProxyFaultKind::Bypassed, message: error.clone(), address: String::new() });
+    bench.summary("west").proxies =
+        vec![ProxySummary { error, fault, ..proxy(ProxyRole::Sidecar, "shop/cart-0") }];
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
-    assert_eq!(found.code, Code::ProxyOutdated);
-    assert!(found.affects.contains("bypass the proxy") && found.next_step.starts_with("replace the pod"));
+    assert_eq!(found.code, Code::SidecarBypassed);
+    assert!(found.message.ends_with("bypass the proxy: the network rewrites Service addresses"));
+    bench.summary("west").proxies[0].fault = None;
+    assert_eq!(bench.problems()[0].affects, "its pod, as the error says", "an older agent");
 }

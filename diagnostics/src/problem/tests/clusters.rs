@@ -19,12 +19,12 @@ fn dead_gateway_lists_services_without_failover() {
         cluster("west"),
         Some(since),
         [
-            "2 calls from east failed in the last minute; no other cluster has shop/cart",
+            "2 connections from east failed in the last minute; no other cluster has shop/cart",
             "no gateway of west works: sealane-system/gateway-0",
             "start a gateway of west. If one is running, check its log and the port in its agent's --gateway",
         ],
     );
-    assert_eq!(bench.problems(), [expected]);
+    assert_eq!(bench.problems(), [Problem { affected_services: [key("shop/cart")].into(), ..expected }]);
 }
 
 #[test]
@@ -72,14 +72,14 @@ fn a_cluster_that_is_gone_is_one_problem() {
         cluster("west"),
         Some(since),
         [
-            "3 calls from east failed in the last minute; no other cluster has shop/cart",
+            "3 connections from east failed in the last minute; no other cluster has shop/cart",
             "west is gone: neither the servers nor east and north can reach it, so other clusters \
              no longer use it",
             "start the machines, the network and the agent of west: the cluster then recovers \
              automatically. If it is permanently gone, run `sealane cluster remove west`",
         ],
     );
-    assert_eq!(bench.problems(), [expected]);
+    assert_eq!(bench.problems(), [Problem { affected_services: [key("shop/cart")].into(), ..expected }]);
 }
 
 #[test]
@@ -97,13 +97,13 @@ fn two_clusters_of_three_that_are_gone_are_named_together() {
         AffectedObject::Federation,
         Some(since),
         [
-            "3 calls from east failed in the last minute; no other cluster has shop/cart",
+            "3 connections from east failed in the last minute; no other cluster has shop/cart",
             "the servers lost contact with 2 of 3 clusters (west and north) at the same time, and other \
              clusters do not reach west and north either",
             "check the network of the servers. If the clusters really are gone, run `sealane cluster expire-leases`",
         ],
     );
-    assert_eq!(bench.problems(), [expected]);
+    assert_eq!(bench.problems(), [Problem { affected_services: [key("shop/cart")].into(), ..expected }]);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn two_servers_of_three_that_are_gone_are_one_problem() {
         AffectedObject::Federation,
         None,
         [
-            "all clusters: they get no updates from each other, and none can join; calls do not depend on the servers",
+            "all clusters: they get no updates from each other, and none can join; traffic does not depend on the servers",
             "there is no leader, because 2 of 3 servers do not answer: server 2 (10.0.0.2:7443) and server 3 (10.0.0.3:7443)",
             "start servers until a majority runs. Only if the disks of a majority are permanently lost, \
              see `sealane federation recover --help`",
@@ -218,7 +218,7 @@ fn dead_agent_is_distinguished_from_dead_cluster() {
         cluster("west"),
         Some(since),
         [
-            "no failed call was reported, but its changes are not published, it receives no updates, and after 12 hours \
+            "no failed connection was reported, but its changes are not published, it receives no updates, and after 12 hours \
              the certificates of its proxies begin to expire",
             "the servers receive no heartbeats from the agent of west; its gateways answer east and north",
             "start the agent of west. If it runs, `session` in its /status shows why it does not reach the servers",
@@ -240,14 +240,14 @@ fn expired_sidecar_certificate_names_the_pod() {
         subject,
         Some(end),
         [
-            "2 calls from east failed in the last minute; new connections through this proxy fail",
+            "2 connections from east failed in the last minute; new connections through this proxy fail",
             "the certificate of the sidecar of shop/cart-1 in west expired 2 hours ago: the agent does not answer",
             "restore the proxy's connection to the agent of west: for 30 days after expiry, it renews the \
              certificate automatically. Its log shows why renewal fails. After 30 days, give it a new \
              token (`sealane agent workload-token`), or replace its pod",
         ],
     );
-    assert_eq!(bench.problems(), [expected]);
+    assert_eq!(bench.problems(), [Problem { affected_services: [key("shop/cart")].into(), ..expected }]);
 }
 
 #[test]

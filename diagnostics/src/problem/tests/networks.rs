@@ -37,14 +37,15 @@ fn overlapping_pod_cidrs_in_one_network_are_reported() {
             ],
         )
     };
-    let calls = "calls from west to east and back: they fail or reach the wrong pod";
+    let calls = "connections from west to east and back: they fail or reach the wrong pod";
     assert_eq!(bench.problems(), [expected(None, calls)]);
 
     // Calls that fail because of the overlap yield no separate problem.
     bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 4);
     bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Certificate, 3);
-    let calls = format!("7 calls from east failed in the last minute; {calls}");
-    assert_eq!(bench.problems(), [expected(Some(BEGAN), &calls)]);
+    let calls = format!("7 connections from east failed in the last minute; {calls}");
+    let affected_services = [key("shop/cart")].into();
+    assert_eq!(bench.problems(), [Problem { affected_services, ..expected(Some(BEGAN), &calls) }]);
 
     bench.set_network("west", "west", &["10.244.3.0/24"]);
     assert!(bench.codes().iter().all(|(code, _)| *code != Code::PodAddressesOverlap));

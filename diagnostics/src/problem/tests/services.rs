@@ -29,7 +29,7 @@ fn a_dead_application_is_named_with_its_address_and_pod() {
         subject,
         Some(BEGAN),
         [
-            "4 calls from east failed in the last minute",
+            "4 connections from east failed in the last minute",
             "the application of shop/cart refused connections at 10.0.0.1:8080 (pod shop/cart-1) in west",
             "start the application in west. If it runs and listens on another port, correct the port in \
              its EndpointSlice",
@@ -85,8 +85,8 @@ fn hanging_application_is_distinguished_from_dead_one() {
         subject,
         Some(BEGAN),
         [
-            "4 calls from east failed in the last minute",
-            "the application of shop/cart does not answer at 10.0.0.1:8080 in west",
+            "4 connections from east failed in the last minute",
+            "the application of shop/cart does not answer at 10.0.0.1:8080 in west. That it hangs is a guess",
             "check the load and the log of the application in west, and restart it if it hangs",
         ],
     );
@@ -106,14 +106,14 @@ fn dual_stack_pod_is_not_its_own_fallback() {
     bench.summary("west").failures.push(report);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ApplicationHangs, Error));
-    assert_eq!(found.affects, "4 calls from east failed in the last minute");
+    assert_eq!(found.affects, "4 connections from east failed in the last minute");
 
     let all = vec![endpoint("west", 1), second, endpoint("west", 3)];
     bench.world.put("west", vec![put_endpoints("shop/cart", all)]);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!(found.severity, Warning);
     assert!(
-        found.affects.ends_with("new calls go to the other endpoints of the service"),
+        found.affects.ends_with("new connections go to the other endpoints of the service"),
         "{}",
         found.affects
     );
@@ -130,7 +130,7 @@ fn wrong_application_port_reports_tried_port_and_fix() {
         subject,
         Some(BEGAN),
         [
-            "4 calls from east failed in the last minute",
+            "4 connections from east failed in the last minute",
             "the application of shop/cart refused connections at 10.0.0.1:8080 in west",
             "start the application in west. If it runs and listens on another port, correct the \
              `targetPort` of its Service",
@@ -210,9 +210,9 @@ fn a_label_that_matches_nothing_is_named_where_a_service_has_no_endpoint() {
         service("shop/till", None),
         Some(BEGAN),
         [
-            "1 call from east failed in the last minute",
-            "shop/till has no endpoint in west: no EndpointSlice has a label that names it",
-            "give its EndpointSlice the label `kubernetes.io/service-name: till`, and an endpoint",
+            "1 connection from east failed in the last minute",
+            "shop/till has no endpoint in west: no EndpointSlice of it lists one",
+            "start its pods, and list them in an EndpointSlice with the label `kubernetes.io/service-name: till`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -247,7 +247,9 @@ fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ExportRefused, Error));
     assert!(
-        found.affects.starts_with("3 calls from east failed in the last minute; programs in east ask for")
+        found
+            .affects
+            .starts_with("3 connections from east failed in the last minute; programs in east ask for")
     );
     assert!(found.next_step.starts_with("if shop/till is meant"), "{}", found.next_step);
 }
@@ -268,7 +270,7 @@ fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
         service("shop/cart", Some("west")),
         Some(BEGAN),
         [
-            "4 calls from east failed in the last minute",
+            "4 connections from east failed in the last minute",
             "the sidecar of shop/cart is not responding at 10.0.0.1:15008 (pod shop/cart-1) in west",
             "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that blocks \
              this port",
@@ -327,7 +329,7 @@ fn new_cause_inherits_neither_time_nor_calls_of_previous_one() {
     bench.summary("east").failures[0].count = 7;
     let report: Vec<_> =
         bench.problems().into_iter().map(|found| (found.code, found.since, found.affects)).collect();
-    let failed = "3 calls from east failed in the last minute".to_owned();
+    let failed = "3 connections from east failed in the last minute".to_owned();
     assert_eq!(report, [(Code::ApplicationHangs, Some(Millis(NOW.0 - 10_000)), failed)]);
 }
 
@@ -393,7 +395,10 @@ fn past_failures_are_marked_as_over() {
     assert!(codes.contains(&Code::CallsFail), "what still fails has another cause: {codes:?}");
     bench.summary("east").failures[0].last_ms = 25_000;
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
-    assert_eq!(found.affects, "4 calls from east failed in the last minute, but none in the last 20 seconds");
+    assert_eq!(
+        found.affects,
+        "4 connections from east failed in the last minute, but none in the last 20 seconds"
+    );
     bench.fail_calls(("east", Some("west")), "shop/pay", CallFailureReason::Broken, 4);
     bench.summary("east").failures[1].first_ms = 2_000;
     let codes: Vec<Code> = bench.problems().iter().map(|found| found.code).collect();
@@ -417,12 +422,12 @@ fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
         [found] => (found.code, found.affects.split(" from ").next().unwrap().to_owned()),
         _ => panic!("{:?}", bench.codes()),
     };
-    assert_eq!(report(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "there was no later call");
+    assert_eq!(report(&bench), (Code::NoEndpoints, "4 connections".to_owned()), "there was no later call");
     bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 2);
-    assert_eq!(report(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
+    assert_eq!(report(&bench), (Code::NoEndpoints, "2 connections".to_owned()));
     let misspelt = put("shop/tlil", Export { spec: Err(InvalidExportReason::NoService), ..http() });
     bench.world.put("west", vec![CatalogChange::RemoveExport { service: key("shop/till") }, misspelt]);
-    assert_eq!(report(&bench), (Code::ExportRefused, "2 calls".to_owned()));
+    assert_eq!(report(&bench), (Code::ExportRefused, "2 connections".to_owned()));
 }
 
 #[test]
@@ -496,7 +501,7 @@ fn disallowed_importer_names_the_restricting_exporter() {
         [
             "programs in east request shop/cart and cannot reach it",
             "shop/cart is exported by west only to certain clusters, and not to east",
-            "to allow these calls, add east to the annotation sealane.dev/importers of the ServiceExport in west",
+            "to allow these connections, add east to the annotation sealane.dev/importers of the ServiceExport in west",
         ],
     );
     assert_eq!(bench.problems(), [expected]);

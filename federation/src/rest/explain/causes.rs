@@ -150,7 +150,16 @@ mod tests {
 
     fn error(code: Code, subject: AffectedObject) -> Problem {
         let [affects, message, next_step] = ["", "why", "repair it"].map(str::to_owned);
-        Problem { code, severity: ProblemSeverity::Error, subject, since: None, affects, message, next_step }
+        Problem {
+            code,
+            severity: ProblemSeverity::Error,
+            subject,
+            since: None,
+            affected_services: Default::default(),
+            affects,
+            message,
+            next_step,
+        }
     }
 
     fn in_west(service: &str) -> AffectedObject {

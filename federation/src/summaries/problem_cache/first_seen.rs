@@ -64,8 +64,8 @@ impl ProblemStartTracker {
             let Some(((code, _), since, _)) = cause else { return Some(problem) };
             (problem.severity, problem.since) = (ProblemSeverity::Notice, Some(*since));
             problem.next_step = format!(
-                "no action needed: these calls probably failed because of the problem `{code}`, which is \
-                 resolved. If calls still fail, this becomes an error within {} seconds",
+                "no action needed: these connections probably failed because of the problem `{code}`, which is \
+                 resolved. If they still fail, this becomes an error within {} seconds",
                 LATE_FAILURE_WINDOW.as_secs()
             );
             None
@@ -192,6 +192,7 @@ mod tests {
             severity: ProblemSeverity::Warning,
             subject: AffectedObject::Server(ServerId(server)),
             since,
+            affected_services: Default::default(),
             affects: String::new(),
             message: String::new(),
             next_step: String::new(),

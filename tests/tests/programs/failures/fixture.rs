@@ -145,6 +145,17 @@ impl FailureFixture {
         Ok(())
     }
 
+    /// Waits until every server knows that `shop/hang` usually answers.
+    pub(super) async fn wait_for_baseline(&self) -> Result<()> {
+        wait::until_true("the servers have seen shop/hang answer", sealane_lab::WAIT_TIMEOUT, async || {
+            let seen: sealane_api::requests::ServiceRequests =
+                self.federation.client()?.get("requests/shop/hang").await?;
+            Ok(seen.pods.iter().any(|pod| pod.requests >= 15))
+        })
+        .await
+        .map(drop)
+    }
+
     /// Breaks four applications: one is dead, one does not respond, one has lost its sidecar, and one listens on a different
     /// port than its endpoint declares.
     pub(super) fn break_applications(&mut self) -> Result<()> {

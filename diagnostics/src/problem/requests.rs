@@ -1,0 +1,94 @@
+//! Problems of HTTP and gRPC requests: failures, refusals, latency and missing responses.
+//!
+//! Each failed or refused request is attributed once: to the proxy that wrote its error ([`proxy_errors`]), to the pod that
+//! failed it ([`pods`]), or to a problem of connections. [`unattributed`] reports the rest. [`anomalies`] compares what did not
+//! fail with the last hour. Finally, [`chains`] replaces the problem of a service by that of the dependency that causes it.
+
+mod anomalies;
+mod baseline;
+mod chains;
+mod finding;
+mod index;
+mod pods;
+mod proxy_errors;
+mod unattributed;
+
+pub use baseline::TrafficHistory;
+pub use finding::error_rate_severity;
+
+use super::calls::FailureIndex;
+use super::context::DiagnosisContext;
+use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use finding::Finding;
+use index::RequestIndex;
+
+/// What the requests show, before it is compared with the other problems.
+pub(super) struct RequestDiagnosis<'a> {
+    index: RequestIndex<'a>,
+    findings: Vec<Finding<'a>>,
+}
+
+impl<'a> RequestDiagnosis<'a> {
+    /// Run it before the checks of connections: proxies report some failed requests as failed connections too, and this marks
+    /// them as explained in `calls`.
+    pub(super) fn of(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Self {
+        let index = RequestIndex::of(context);
+        let mut findings = Vec::new();
+
+        for backend in index.backends.values() {
+            findings.extend(proxy_errors::find(context, backend, calls));
+            findings.extend(pods::find(context, backend, calls));
+            findings.extend(anomalies::find(context, backend));
+        }
+        RequestDiagnosis { index, findings }
+    }
+
+    /// Whether an application that refused connections answers again. The end of the failures alone does not show that, because its
+    /// callers may be idle, or may have ejected it.
+    fn has_recovered(&self, problem: &Problem, calls: &FailureIndex<'_>) -> bool {
+        let AffectedObject::Service(service, Some(cluster)) = &problem.subject else { return false };
+        problem.code == Code::ApplicationRefuses
+            && calls.are_over(service)
+            && self.index.at(service, cluster).is_some_and(|there| {
+                there.ejections.is_empty()
+                    && there.at_callers.recent.successes() > 0
+                    && there.at_callers.recent.failures == 0
+            })
+    }
+
+    /// Returns the `other` problems, and those of requests that none of them explains.
+    pub(super) fn merge(
+        self,
+        context: &DiagnosisContext<'a>,
+        calls: &FailureIndex<'a>,
+        other: Vec<Problem>,
+    ) -> Vec<Problem> {
+        let mut all: Vec<Finding<'a>> = other.into_iter().map(Finding::from).collect();
+        for known in all.iter_mut().filter(|known| self.has_recovered(&known.problem, calls)) {
+            (known.problem.severity, known.is_ongoing) = (ProblemSeverity::Notice, false);
+        }
+        let others = all.len();
+        for finding in self.findings {
+            match all[..others].iter_mut().find(|known| finding.repeats(&known.problem)) {
+                Some(known) => known.absorb(finding),
+                None => all.push(finding),
+            }
+        }
+        for backend in self.index.backends.values() {
+            unattributed::add(&self.index, backend, calls, &mut all);
+            let ejected = pods::find_ejected(context, backend, &all);
+            all.extend(ejected);
+        }
+        let mut problems = chains::collapse(&self.index, all);
+        for problem in &mut problems {
+            if problem.affects_traffic() && problem.code != Code::FaultInjected {
+                let dialled = self.index.services_routed_to(problem.services());
+                problem.affected_services.extend(dialled);
+            }
+            if let Some(subject) = problem.subject.service() {
+                problem.affected_services.remove(subject);
+            }
+        }
+        problems
+    }
+}

@@ -1,0 +1,164 @@
+//! Requests that do not fail, but differ from the last hour: they are slow, get no response, or get only client errors.
+//!
+//! Invariant: each of these is normal for some service, so none is an error, and none is reported without a baseline.
+
+use super::baseline::{Baseline, client_errors, is_client_error, is_silent, unanswered};
+use super::finding::{
+    Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, describe_latency, describe_statuses,
+};
+use super::index::{BackendRequests, ClusterRequests, WindowedCounts, sum};
+use crate::problem::context::DiagnosisContext;
+use crate::problem::formatting::{list, pluralize, quote_untrusted};
+use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::diagnostics::requests::{ProxyErrorCause, RequestCounts};
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::collections::BTreeSet;
+
+const GRPC_NOT_FOUND: u8 = 5;
+
+pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests<'a>) -> Vec<Finding<'a>> {
+    let (service, mut findings) = (backend.service, Vec::new());
+    for (&cluster, requests) in &backend.clusters {
+        let timeouts = backend.error_count(cluster, ProxyErrorCause::Timeout);
+        // The problem about the timeout has the same cause.
+        if timeouts >= MIN_FAILED_REQUESTS && timeouts >= requests.at_callers.minute.requests / 20 {
+            continue;
+        }
+        let Some(usual) = context.facts.traffic_history.baseline(service, Some(cluster)) else { continue };
+        let comparison = Comparison { service, cluster, requests, usual };
+        findings.extend(
+            comparison.silence().or_else(|| comparison.slowdown()).or_else(|| comparison.rejections()),
+        );
+    }
+    findings
+}
+
+/// A backend in one cluster, now and in the last hour.
+struct Comparison<'a, 'b> {
+    service: &'a ServiceKey,
+    cluster: &'a ClusterName,
+    requests: &'b ClusterRequests<'a>,
+    usual: Baseline,
+}
+
+impl<'a> Comparison<'a, '_> {
+    fn subject(&self) -> AffectedObject {
+        AffectedObject::Service(self.service.clone(), Some(self.cluster.clone()))
+    }
+
+    fn symptom(&self, kind: SymptomKind, requests: u64) -> Symptom<'a> {
+        Symptom { service: self.service, clusters: [self.cluster].into(), kind, requests }
+    }
+
+    fn silence(&self) -> Option<Finding<'a>> {
+        let Comparison { service, cluster, requests, .. } = self;
+        let is_mute = |counts: &WindowedCounts| {
+            is_silent(&counts.recent) || (counts.recent.finished() == 0 && is_silent(&counts.minute))
+        };
+        let pods: Vec<_> = requests.pods.iter().filter(|pod| is_mute(&pod.counts)).collect();
+        let seen = &requests.at_callers;
+        if !self.usual.answers || (!is_mute(seen) && pods.is_empty()) {
+            return None;
+        }
+        let count = unanswered(&seen.minute).max(unanswered(&requests.at_pods.minute));
+        let names = list(pods.iter().map(|pod| quote_untrusted(pod.name)));
+        let at = if names.is_empty() { names } else { format!(" at {names}") };
+        let problem = Problem {
+            code: Code::ApplicationHangs,
+            severity: ProblemSeverity::Warning,
+            subject: self.subject(),
+            since: None,
+            affects: format!("callers gave up on {} without a response", pluralize(count, "request")),
+            affected_services: BTreeSet::new(),
+            message: format!(
+                "{service} in {cluster} does not answer{at}, although it did in the last hour. That it hangs is a guess: cancelled long polls look the same"
+            ),
+            next_step: format!(
+                "run `sealane tap {service}` to see the requests. Unless they are long polls, check the application's load and log"
+            ),
+        };
+        let is_ongoing = unanswered(&seen.recent) > 0
+            || unanswered(&requests.at_pods.recent) > 0
+            || !requests.ejections.is_empty();
+        Some(Finding {
+            symptom: Some(self.symptom(SymptomKind::Slow, count)),
+            ..Finding::counted(problem, is_ongoing)
+        })
+    }
+
+    fn slowdown(&self) -> Option<Finding<'a>> {
+        let Comparison { service, cluster, requests, .. } = self;
+        let (usual, seen, at_pods) =
+            (self.usual.latency?, &requests.at_callers.minute, &requests.at_pods.minute);
+        let is_seen = self.usual.is_slow(seen);
+        // Callers avoid a slow pod, so it may not change their p50. It has few requests then, of which most must be slow.
+        let is_slow = |counts: &RequestCounts| match is_seen {
+            true => usual.is_exceeded_by(counts.quantile_us(0.75)),
+            false => {
+                sum(counts.latency) >= MIN_FAILED_REQUESTS && usual.is_exceeded_by(counts.quantile_us(0.25))
+            }
+        };
+        let pods: Vec<_> = requests.pods.iter().filter(|pod| is_slow(&pod.counts.minute)).collect();
+        let mut of_pods = RequestCounts::default();
+        pods.iter().for_each(|pod| of_pods.add(&pod.counts.minute));
+        let slow = if is_seen { seen } else { pods.first().map(|_| &of_pods)? };
+        let is_outside = pods.is_empty() && sum(at_pods.latency) > 0;
+        let names = list(pods.iter().map(|pod| quote_untrusted(pod.name)));
+        let at = if names.is_empty() { names } else { format!(" at {names}") };
+        let mut message = format!(
+            "{service} in {cluster} is slow{at}: its p50 is {}, and was {} in the last hour",
+            describe_latency(slow.quantile_us(0.5)),
+            describe_latency(usual.p50_us)
+        );
+        let next_step = if is_outside {
+            message += &format!(". Its pods answer in {}", describe_latency(at_pods.quantile_us(0.5)));
+            format!(
+                "the time is lost before the pods: check the network, the gateways, and the retries in `sealane stat {service}`"
+            )
+        } else {
+            format!("check the load and the log of the pods. `sealane stat {service} --by pod` compares them")
+        };
+        let count = sum(slow.latency);
+        let problem = Problem {
+            code: Code::HighLatency,
+            severity: ProblemSeverity::Warning,
+            subject: self.subject(),
+            since: None,
+            affects: format!(
+                "{} had a p50 of {}",
+                pluralize(count, "request"),
+                describe_latency(slow.quantile_us(0.5))
+            ),
+            affected_services: BTreeSet::new(),
+            message,
+            next_step,
+        };
+        let symptom = (!is_outside).then(|| self.symptom(SymptomKind::Slow, count));
+        Some(Finding { symptom, ..Finding::counted(problem, true) })
+    }
+
+    fn rejections(&self) -> Option<Finding<'a>> {
+        let Comparison { service, cluster, requests, .. } = self;
+        let seen = Some(&requests.at_callers.minute).filter(|seen| self.usual.is_rejecting(seen))?;
+        // Asking for what does not exist is often harmless, unlike 401 or 429 for every request.
+        let (top, _) = seen.statuses.iter().max_by_key(|(_, count)| *count)?;
+        let is_not_found = top.http == 404 || top.grpc == Some(GRPC_NOT_FOUND);
+        let problem = Problem {
+            code: Code::ClientErrors,
+            severity: if is_not_found { ProblemSeverity::Notice } else { ProblemSeverity::Warning },
+            subject: self.subject(),
+            since: None,
+            affects: format!("{} of {} requests got a client error", client_errors(seen), seen.requests),
+            affected_services: BTreeSet::new(),
+            message: format!(
+                "{service} in {cluster} answers nearly all requests with {}, which was rare in the last hour",
+                describe_statuses(seen, is_client_error)
+            ),
+            next_step: format!(
+                "if that is unexpected, look for a new version, or a route that rewrites the requests. `sealane tap {service}` shows them"
+            ),
+        };
+        let symptom = self.symptom(SymptomKind::Failing, client_errors(seen));
+        Some(Finding { symptom: Some(symptom), ..Finding::counted(problem, true) })
+    }
+}

@@ -1,0 +1,211 @@
+//! Follows the call graph from each service that fails or is slow to the last problem, and keeps only that.
+//!
+//! Invariant: a problem is dropped only for one that stays and names its service. Services that fail in a cycle, with no cause
+//! outside it, all keep their problems.
+
+use super::baseline::{client_errors, unanswered};
+use super::finding::{Finding, Symptom, SymptomKind};
+use super::index::{IndexedFlow, RequestIndex, sum};
+use crate::problem::formatting::list;
+use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The most symptoms that are followed. Further ones keep their problems.
+const MAX_SYMPTOMS: usize = 500;
+/// Dependencies account for a symptom if they harm at least one request for this many that show it.
+const MAX_SYMPTOMS_PER_HARMED_REQUEST: u64 = 2;
+/// A dependency that harms fewer than one request for this many is none of the causes.
+const MAX_SYMPTOMS_PER_CONTRIBUTION: u64 = 10;
+
+pub(super) fn collapse(index: &RequestIndex<'_>, mut findings: Vec<Finding<'_>>) -> Vec<Problem> {
+    let graph = CallGraph::new(index, &findings);
+    let symptoms = findings.iter().enumerate().filter(|(_, finding)| finding.symptom.is_some());
+    let causes: BTreeMap<usize, BTreeSet<usize>> =
+        symptoms.take(MAX_SYMPTOMS).map(|(at, finding)| (at, graph.direct_causes(finding))).collect();
+    let reached: BTreeMap<usize, _> = causes.keys().map(|at| (*at, distances(&causes, *at))).collect();
+    let leads_to = |from: &usize, to: &usize| reached.get(from).is_some_and(|all| all.contains_key(to));
+    let dropped: BTreeSet<usize> = reached
+        .iter()
+        .filter(|(at, all)| all.keys().any(|cause| !leads_to(cause, at)))
+        .map(|(at, _)| *at)
+        .collect();
+    let mut consequences: BTreeMap<usize, Vec<Consequence<'_>>> = BTreeMap::new();
+    for at in &dropped {
+        let Finding { symptom: Some(symptom), problem, .. } = &findings[*at] else { continue };
+        for (root, distance) in reached[at].iter().filter(|(root, _)| !dropped.contains(root)) {
+            let (service, kind, severity) = (symptom.service, symptom.kind, problem.severity);
+            consequences.entry(*root).or_default().push(Consequence {
+                distance: *distance,
+                service,
+                kind,
+                severity,
+            });
+        }
+    }
+    for (root, consequences) in consequences {
+        add_consequences(&mut findings[root].problem, consequences);
+    }
+    let kept = findings.into_iter().enumerate().filter(|(at, _)| !dropped.contains(at));
+    kept.map(|(_, finding)| finding.problem).collect()
+}
+
+/// The findings that `start` leads to, with the number of steps.
+fn distances(causes: &BTreeMap<usize, BTreeSet<usize>>, start: usize) -> BTreeMap<usize, usize> {
+    let (mut found, mut queue) = (BTreeMap::from([(start, 0)]), VecDeque::from([(start, 0)]));
+    while let Some((at, distance)) = queue.pop_front() {
+        for &cause in causes.get(&at).into_iter().flatten() {
+            found.entry(cause).or_insert_with(|| {
+                queue.push_back((cause, distance + 1));
+                distance + 1
+            });
+        }
+    }
+    found
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Consequence<'a> {
+    distance: usize,
+    service: &'a ServiceKey,
+    kind: SymptomKind,
+    severity: ProblemSeverity,
+}
+
+fn add_consequences(root: &mut Problem, mut consequences: Vec<Consequence<'_>>) {
+    consequences.sort();
+    let fails = consequences
+        .iter()
+        .any(|one| one.kind == SymptomKind::Failing || one.severity == ProblemSeverity::Error);
+    root.severity = consequences.iter().map(|one| one.severity).fold(root.severity, Ord::max);
+    let mut named = BTreeSet::new();
+    consequences.retain(|one| named.insert(one.service));
+    root.affected_services.extend(named.into_iter().cloned());
+    let target = if root.subject.service().is_some() { "it" } else { "an affected service" };
+    let (call, effect) = match (consequences.len(), fails) {
+        (1, true) => ("calls", "fails"),
+        (1, false) => ("calls", "is slow"),
+        (_, true) => ("call", "fail"),
+        (_, false) => ("call", "are slow"),
+    };
+    let services = list(consequences.iter().map(|one| one.service));
+    root.message += &format!("; {services} {call} {target}, and {effect} too");
+}
+
+/// The part of the call graph that leads to services with problems.
+struct CallGraph<'a> {
+    index: &'a RequestIndex<'a>,
+    findings: &'a [Finding<'a>],
+    /// The positions in `findings` of what harms the traffic to each service.
+    problems_of: BTreeMap<&'a ServiceKey, Vec<usize>>,
+    /// The flows to these services, by calling cluster.
+    flows_from: BTreeMap<&'a ClusterName, Vec<&'a IndexedFlow<'a>>>,
+}
+
+impl<'a> CallGraph<'a> {
+    fn new(index: &'a RequestIndex<'a>, findings: &'a [Finding<'a>]) -> Self {
+        let mut graph =
+            CallGraph { index, findings, problems_of: BTreeMap::new(), flows_from: BTreeMap::new() };
+        for (at, finding) in findings.iter().enumerate().filter(|(_, one)| one.problem.affects_traffic()) {
+            finding
+                .problem
+                .services()
+                .for_each(|service| graph.problems_of.entry(service).or_default().push(at));
+        }
+        let backends = graph.problems_of.keys().filter_map(|service| index.backends.get(service));
+        for one in backends.flat_map(|backend| &backend.flows) {
+            if let Some(cluster) = one.flow.from_cluster {
+                graph.flows_from.entry(cluster).or_default().push(one);
+            }
+        }
+        graph
+    }
+
+    /// The problems of a service's dependencies, if they account for its symptom.
+    fn direct_causes(&self, finding: &Finding<'_>) -> BTreeSet<usize> {
+        let Some(symptom) = &finding.symptom else { return BTreeSet::new() };
+        let mut harmed: BTreeMap<usize, u64> = BTreeMap::new();
+        let mut total: u64 = 0;
+        // Several problems of one dependency may claim the same requests.
+        let mut add = |claims: BTreeMap<usize, u64>| {
+            total = total.saturating_add(claims.values().copied().max().unwrap_or(0));
+            for (cause, count) in claims {
+                let own = harmed.entry(cause).or_default();
+                *own = own.saturating_add(count);
+            }
+        };
+        for &cluster in &symptom.clusters {
+            let flows = self.flows_from.get(cluster).into_iter().flatten();
+            for one in flows.filter(|one| self.is_sent_by(one, symptom.service, cluster)) {
+                let causes = self
+                    .candidates(&one.flow.edge.backend)
+                    .filter(|(_, cause)| applies_to(cause, one, finding));
+                add(causes.map(|(at, cause)| (at, self.harmed_requests(one, cause, symptom))).collect());
+            }
+            // One connection can serve any number of requests, so there are no counts to compare.
+            let dependencies = self.index.connection_dependencies.get(cluster).copied().into_iter().flatten();
+            for dependency in dependencies.filter(|dependency| dependency.caller == *symptom.service) {
+                let causes = self.candidates(&dependency.service).filter(|(_, cause)| {
+                    dependency.failures > 0 || cause.problem.severity == ProblemSeverity::Error
+                });
+                add(causes.map(|(at, _)| (at, symptom.requests)).collect());
+            }
+        }
+        harmed.retain(|_, count| {
+            total.saturating_mul(MAX_SYMPTOMS_PER_HARMED_REQUEST) >= symptom.requests
+                && count.saturating_mul(MAX_SYMPTOMS_PER_CONTRIBUTION) > symptom.requests
+        });
+        harmed.into_keys().collect()
+    }
+
+    fn candidates(&self, service: &ServiceKey) -> impl Iterator<Item = (usize, &Finding<'a>)> {
+        self.problems_of.get(service).into_iter().flatten().map(|at| (*at, &self.findings[*at]))
+    }
+
+    /// Whether the pods of a service sent a flow. Services may share a workload, so that decides only if the agent names no
+    /// service that got requests.
+    fn is_sent_by(&self, one: &IndexedFlow<'_>, service: &ServiceKey, cluster: &ClusterName) -> bool {
+        let has_pods = |caller| self.index.at(caller, cluster).is_some_and(|own| !own.pods.is_empty());
+        match &one.flow.edge.caller_service {
+            _ if one.flow.edge.backend == *service => false,
+            Some(caller) if caller == service => true,
+            Some(caller) if has_pods(caller) => false,
+            _ => self
+                .index
+                .at(service, cluster)
+                .is_some_and(|own| own.workloads.contains(one.flow.from_workload)),
+        }
+    }
+
+    /// How many of the caller's own requests a problem can have harmed through this flow.
+    fn harmed_requests(&self, one: &IndexedFlow<'_>, cause: &Finding<'_>, symptom: &Symptom<'_>) -> u64 {
+        let counts = &one.counts.minute;
+        let delayed = || {
+            let own = self.index.backends.get(symptom.service).filter(|_| symptom.kind == SymptomKind::Slow);
+            let waited_us = sum(counts.latency).saturating_mul(counts.quantile_us(0.75));
+            // The histograms are coarse, so the dependency's latency may look half as high as it is.
+            own.map_or(0, |own| waited_us / (own.total.minute.quantile_us(0.75) / 2).max(1))
+        };
+        match cause.problem.code {
+            Code::CallerNotAllowed | Code::RateLimited | Code::NoRouteMatches => counts.refused,
+            Code::ClientErrors => sum([counts.refused, client_errors(counts)]),
+            Code::HighLatency => sum([unanswered(counts), delayed()]),
+            Code::FaultInjected => sum([counts.failures, counts.refused, unanswered(counts), delayed()]),
+            Code::CircuitBreakerOpen => sum([counts.failures, counts.refused]),
+            _ => sum([counts.failures, unanswered(counts)]),
+        }
+    }
+}
+
+/// Whether a problem is in the cluster and the time of a flow of the service with the `consequence`.
+fn applies_to(cause: &Finding<'_>, one: &IndexedFlow<'_>, consequence: &Finding<'_>) -> bool {
+    let is_elsewhere = matches!(
+        (&cause.problem.subject, one.flow.to_cluster),
+        (AffectedObject::Service(_, Some(cluster)), Some(called)) if cluster != called && cause.symptom.is_some()
+    );
+    let has_recovered = match one.counts.minute.has_errors() {
+        true => !one.counts.recent.has_errors() && cause.problem.code != Code::HighLatency,
+        false => !cause.is_ongoing,
+    };
+    !(is_elsewhere || (has_recovered && consequence.is_ongoing))
+}

@@ -1,0 +1,141 @@
+//! A problem of requests with the evidence that later steps need, and the thresholds and phrases that the checks share.
+
+use crate::problem::calls::describe_window;
+use crate::problem::formatting::{join_nonempty, list, quote_untrusted};
+use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::diagnostics::requests::{EdgeEnd, RequestCounts, ResponseStatus};
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// Fewer failed requests in a minute are no problem, whatever their share.
+pub(super) const MIN_FAILED_REQUESTS: u64 = 5;
+pub(super) const WARNING_PERCENT: u64 = 5;
+pub(super) const ERROR_PERCENT: u64 = 20;
+
+pub(super) fn percent(part: u64, all: u64) -> u64 {
+    (part.saturating_mul(100) / all.max(1)).min(100)
+}
+
+/// The severity of so many failed requests in a minute; `None` if they are no problem.
+#[must_use]
+pub fn error_rate_severity(failed: u64, all: u64) -> Option<ProblemSeverity> {
+    match percent(failed, all) {
+        _ if failed < MIN_FAILED_REQUESTS => None,
+        ERROR_PERCENT.. => Some(ProblemSeverity::Error),
+        WARNING_PERCENT.. => Some(ProblemSeverity::Warning),
+        _ => None,
+    }
+}
+
+/// The severity of the failures of one pod, caller or route, however small its share of the service's requests is.
+pub(super) fn outlier_severity(failed: u64, own: u64) -> Option<ProblemSeverity> {
+    (error_rate_severity(failed, own) == Some(ProblemSeverity::Error)).then_some(ProblemSeverity::Warning)
+}
+
+/// How an application misbehaves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SymptomKind {
+    /// It responds late or never.
+    Slow,
+    /// It responds with errors.
+    Failing,
+}
+
+/// Misbehaviour of an application, which one of its dependencies may cause.
+#[derive(Debug, Clone)]
+pub(super) struct Symptom<'a> {
+    pub(super) service: &'a ServiceKey,
+    pub(super) clusters: BTreeSet<&'a ClusterName>,
+    pub(super) kind: SymptomKind,
+    /// The number of requests that show it.
+    pub(super) requests: u64,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Finding<'a> {
+    pub(super) problem: Problem,
+    /// `None` if no dependency can cause the problem.
+    pub(super) symptom: Option<Symptom<'a>>,
+    /// The number of failed requests that it accounts for.
+    pub(super) failures: u64,
+    pub(super) is_ongoing: bool,
+}
+
+impl From<Problem> for Finding<'_> {
+    fn from(problem: Problem) -> Self {
+        Finding { problem, symptom: None, failures: 0, is_ongoing: true }
+    }
+}
+
+impl Finding<'_> {
+    /// Completes `affects` with the time window. A problem that is over is only a notice.
+    pub(super) fn counted(mut problem: Problem, is_ongoing: bool) -> Self {
+        problem.affects = format!("{} {}", problem.affects, describe_window(is_ongoing));
+        if !is_ongoing {
+            problem.severity = ProblemSeverity::Notice;
+        }
+        Finding { is_ongoing, ..problem.into() }
+    }
+
+    /// Whether a check of connections or of the configuration has found the same cause.
+    pub(super) fn repeats(&self, known: &Problem) -> bool {
+        let own = &self.problem;
+        // Requests that reach no application get no response either.
+        let is_unreachable =
+            matches!(known.code, Code::SidecarUnreachable | Code::GatewayUnreachable | Code::ClusterGone);
+        if is_unreachable && matches!(own.code, Code::ApplicationHangs | Code::RequestTimeout) {
+            return known.subject == own.subject
+                || matches!((&known.subject, &own.subject), (AffectedObject::Cluster(one), AffectedObject::Service(_, Some(other))) if one == other);
+        }
+        let is_same_cause = match own.code {
+            // Without a symptom, the time is lost outside the pods.
+            Code::HighLatency => self.symptom.is_none() && known.code == Code::FaultInjected,
+            code => code == known.code,
+        };
+        is_same_cause && own.services().any(|service| known.subject.service() == Some(service))
+    }
+
+    /// Takes over the impact of another finding with the same cause.
+    pub(super) fn absorb(&mut self, other: Finding<'_>) {
+        let own = &mut self.problem;
+        own.severity = own.severity.max(other.problem.severity);
+        own.affected_services.extend(other.problem.services().cloned());
+        own.affects = join_nonempty([other.problem.affects, std::mem::take(&mut own.affects)]);
+        self.failures = self.failures.saturating_add(other.failures);
+    }
+}
+
+/// The only item, if all are equal.
+pub(super) fn unanimous<T: PartialEq>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    items.next().filter(|first| items.all(|other| other == *first))
+}
+
+/// Names a caller, such as `shop/web in east`.
+pub(super) fn describe_caller(caller: EdgeEnd<'_>) -> String {
+    match (quote_untrusted(caller.workload), caller.cluster) {
+        (workload, None) if workload.is_empty() => "callers without an identity".to_owned(),
+        (workload, Some(cluster)) if workload.is_empty() => format!("callers in {cluster}"),
+        (workload, None) => workload,
+        (workload, Some(cluster)) => format!("{workload} in {cluster}"),
+    }
+}
+
+/// Lists the selected statuses, the most frequent first.
+pub(super) fn describe_statuses(counts: &RequestCounts, select: impl Fn(&ResponseStatus) -> bool) -> String {
+    let mut statuses: Vec<_> = counts.statuses.iter().filter(|(status, _)| select(status)).collect();
+    statuses.sort_by_key(|(_, count)| Reverse(*count));
+    list(statuses.into_iter().map(|(status, _)| match (status.http, status.grpc) {
+        (_, Some(code @ 1..)) => format!("gRPC status {code}"),
+        (http @ 400.., _) => format!("status {http}"),
+        (0, _) => "a closed connection".to_owned(),
+        _ => "a broken response".to_owned(),
+    }))
+}
+
+pub(super) fn describe_latency(us: u64) -> String {
+    match us {
+        1_000_000.. => format!("{:.1} s", us as f64 / 1e6),
+        _ => format!("{} ms", us.div_ceil(1_000)),
+    }
+}

@@ -1,0 +1,224 @@
+//! The request reports of all clusters, by backend and by called cluster.
+
+use crate::problem::context::DiagnosisContext;
+use sealane_core::diagnostics::dependencies::ConnectionDependency;
+use sealane_core::diagnostics::requests::{
+    Ejection, ProxyErrorCause, ProxyErrorCount, RequestCounts, RequestEdge, RequestFlow, RequestSummary,
+    flows,
+};
+use sealane_core::diagnostics::summary::ConnectionSide;
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// Sums up untrusted numbers.
+pub(super) fn sum(numbers: impl IntoIterator<Item = u64>) -> u64 {
+    numbers.into_iter().fold(0, u64::saturating_add)
+}
+
+/// The same requests, in two windows.
+#[derive(Debug, Clone, Default)]
+pub(super) struct WindowedCounts {
+    pub(super) minute: RequestCounts,
+    /// The last 20 seconds. Where an agent does not report them, the minute.
+    pub(super) recent: RequestCounts,
+}
+
+impl WindowedCounts {
+    pub(super) fn add(&mut self, other: &WindowedCounts) {
+        self.minute.add(&other.minute);
+        self.recent.add(&other.recent);
+    }
+}
+
+pub(super) struct IndexedFlow<'a> {
+    pub(super) flow: RequestFlow<'a>,
+    pub(super) counts: WindowedCounts,
+}
+
+pub(super) struct IndexedPod<'a> {
+    pub(super) name: &'a str,
+    pub(super) address: Option<IpAddr>,
+    pub(super) counts: WindowedCounts,
+}
+
+pub(super) struct IndexedError<'a> {
+    pub(super) reporter: &'a ClusterName,
+    pub(super) error: &'a ProxyErrorCount,
+    pub(super) is_ongoing: bool,
+}
+
+impl<'a> IndexedError<'a> {
+    pub(super) fn called_cluster(&self) -> Option<&'a ClusterName> {
+        self.error.edge.ends(self.reporter)[1].cluster
+    }
+}
+
+/// The requests to one backend in one cluster.
+#[derive(Default)]
+pub(super) struct ClusterRequests<'a> {
+    /// As the callers count them, after retries.
+    pub(super) at_callers: WindowedCounts,
+    /// The sum of `pods`.
+    pub(super) at_pods: WindowedCounts,
+    pub(super) pods: Vec<IndexedPod<'a>>,
+    /// The workloads of the pods.
+    pub(super) workloads: BTreeSet<&'a str>,
+    /// With the clusters that report them.
+    pub(super) ejections: Vec<(&'a ClusterName, &'a Ejection)>,
+}
+
+/// The requests to one backend.
+pub(super) struct BackendRequests<'a> {
+    pub(super) service: &'a ServiceKey,
+    /// The sum of `flows`.
+    pub(super) total: WindowedCounts,
+    pub(super) flows: Vec<IndexedFlow<'a>>,
+    pub(super) clusters: BTreeMap<&'a ClusterName, ClusterRequests<'a>>,
+    pub(super) errors: Vec<IndexedError<'a>>,
+}
+
+impl BackendRequests<'_> {
+    /// The errors with one cause of the requests to one cluster.
+    pub(super) fn error_count(&self, cluster: &ClusterName, cause: ProxyErrorCause) -> u64 {
+        let own = self
+            .errors
+            .iter()
+            .filter(|one| one.error.cause == cause && one.called_cluster() == Some(cluster));
+        sum(own.map(|one| one.error.count))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct RequestIndex<'a> {
+    pub(super) backends: BTreeMap<&'a ServiceKey, BackendRequests<'a>>,
+    /// The dependencies on ports without HTTP, by calling cluster.
+    pub(super) connection_dependencies: BTreeMap<&'a ClusterName, &'a [ConnectionDependency]>,
+}
+
+impl<'a> RequestIndex<'a> {
+    pub(super) fn of(context: &DiagnosisContext<'a>) -> Self {
+        let mut index = RequestIndex::default();
+        let mut recents = BTreeMap::new();
+        for (cluster, summary, _) in context.summaries() {
+            let recent = RecentLookup::new(&summary.requests, summary.recent_requests.as_ref());
+            index.add_summary(&cluster.name, &summary.requests, &recent);
+            index.connection_dependencies.insert(&cluster.name, &summary.connection_dependencies);
+            recents.insert(&cluster.name, recent);
+        }
+        for flow in flows(context.summaries().map(|(cluster, summary, _)| (&cluster.name, &summary.requests)))
+        {
+            let reporter =
+                if flow.edge.side == ConnectionSide::Calling { flow.from_cluster } else { flow.to_cluster };
+            let Some(recent) = reporter.and_then(|reporter| recents.get(reporter)) else { continue };
+            let counts =
+                recent.windowed(&flow.edge.backend, flow.counts, recent.edges.get(flow.edge).copied());
+            let backend = index.backend(&flow.edge.backend);
+            backend.total.add(&counts);
+            if let Some(cluster) = flow.to_cluster {
+                backend.clusters.entry(cluster).or_default().at_callers.add(&counts);
+            }
+            backend.flows.push(IndexedFlow { flow, counts });
+        }
+        index
+    }
+
+    fn backend(&mut self, service: &'a ServiceKey) -> &mut BackendRequests<'a> {
+        self.backends.entry(service).or_insert_with(|| BackendRequests {
+            service,
+            total: WindowedCounts::default(),
+            flows: Vec::new(),
+            clusters: BTreeMap::new(),
+            errors: Vec::new(),
+        })
+    }
+
+    fn add_summary(
+        &mut self,
+        reporter: &'a ClusterName,
+        summary: &'a RequestSummary,
+        recent: &RecentLookup<'a>,
+    ) {
+        for pod in &summary.pods {
+            let own = recent.pods.get(&(&pod.service, pod.pod.as_str())).copied();
+            let counts = recent.windowed(&pod.service, &pod.counts, own);
+            let cluster = self.backend(&pod.service).clusters.entry(reporter).or_default();
+            cluster.at_pods.add(&counts);
+            cluster.pods.push(IndexedPod { name: &pod.pod, address: pod.address, counts });
+        }
+        for (edge, _) in &summary.edges {
+            if edge.side == ConnectionSide::Called && !edge.workload.is_empty() {
+                self.backend(&edge.backend)
+                    .clusters
+                    .entry(reporter)
+                    .or_default()
+                    .workloads
+                    .insert(&edge.workload);
+            }
+        }
+        for error in &summary.proxy_errors {
+            let is_ongoing = !recent.is_reported
+                || recent.errors.contains(&(&error.edge, error.cause, error.object.as_str()));
+            self.backend(&error.edge.backend).errors.push(IndexedError { reporter, error, is_ongoing });
+        }
+        for ejection in &summary.ejections {
+            let cluster = self.backend(&ejection.service).clusters.entry(&ejection.cluster).or_default();
+            cluster.ejections.push((reporter, ejection));
+        }
+    }
+
+    /// The requests to a backend in one cluster.
+    pub(super) fn at(&self, service: &ServiceKey, cluster: &ClusterName) -> Option<&ClusterRequests<'a>> {
+        self.backends.get(service)?.clusters.get(cluster)
+    }
+
+    /// The services that callers dialled for their requests to these backends.
+    pub(super) fn services_routed_to<'b>(
+        &self,
+        backends: impl Iterator<Item = &'b ServiceKey>,
+    ) -> BTreeSet<ServiceKey> {
+        let flows =
+            backends.filter_map(|backend| self.backends.get(backend)).flat_map(|backend| &backend.flows);
+        flows.map(|one| one.flow.edge.service.clone()).collect()
+    }
+}
+
+/// The recent requests that one cluster reports.
+#[derive(Default)]
+struct RecentLookup<'a> {
+    is_reported: bool,
+    /// The backends that the report covers. An entry of theirs that it lacks had no recent request.
+    covered: BTreeSet<&'a ServiceKey>,
+    edges: BTreeMap<&'a RequestEdge, &'a RequestCounts>,
+    pods: BTreeMap<(&'a ServiceKey, &'a str), &'a RequestCounts>,
+    errors: BTreeSet<(&'a RequestEdge, ProxyErrorCause, &'a str)>,
+}
+
+impl<'a> RecentLookup<'a> {
+    fn new(minute: &'a RequestSummary, recent: Option<&'a RequestSummary>) -> Self {
+        let Some(recent) = recent else { return Self::default() };
+        RecentLookup {
+            is_reported: true,
+            covered: minute.backends_with_errors(),
+            edges: recent.edges.iter().map(|(edge, counts)| (edge, counts)).collect(),
+            pods: recent.pods.iter().map(|pod| ((&pod.service, pod.pod.as_str()), &pod.counts)).collect(),
+            errors: recent
+                .proxy_errors
+                .iter()
+                .map(|one| (&one.edge, one.cause, one.object.as_str()))
+                .collect(),
+        }
+    }
+
+    fn windowed(
+        &self,
+        backend: &ServiceKey,
+        minute: &RequestCounts,
+        recent: Option<&RequestCounts>,
+    ) -> WindowedCounts {
+        // Counts without errors may come from an agent replica that does not cover the backend.
+        let is_idle = minute.has_errors() && self.covered.contains(backend);
+        let recent = recent.or((!is_idle).then_some(minute)).cloned().unwrap_or_default();
+        WindowedCounts { minute: minute.clone(), recent }
+    }
+}

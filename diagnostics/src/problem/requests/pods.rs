@@ -1,0 +1,218 @@
+//! Pods that fail requests, also while retries or ejection hide that from their callers.
+
+use super::finding::{
+    Finding, Symptom, SymptomKind, describe_statuses, error_rate_severity, outlier_severity, percent,
+};
+use super::index::{BackendRequests, ClusterRequests, IndexedPod, sum};
+use crate::problem::calls::FailureIndex;
+use crate::problem::context::DiagnosisContext;
+use crate::problem::formatting::{list, quote_untrusted};
+use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, ProxyErrorCause, RequestOutcome};
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// A shorter ejection is no problem: pods are ejected while they restart.
+const MIN_EJECTION_PERIOD_MS: u64 = 20_000;
+
+/// One finding for each cluster whose pods fail requests.
+pub(super) fn find<'a>(
+    context: &DiagnosisContext<'_>,
+    backend: &BackendRequests<'a>,
+    calls: &mut FailureIndex<'_>,
+) -> Vec<Finding<'a>> {
+    let mut findings = Vec::new();
+    for (&cluster, requests) in &backend.clusters {
+        let Some(finding) = failing_pods(context, backend, cluster, requests) else { continue };
+        calls.take_of(backend.service, |call| {
+            call.failure.reason == CallFailureReason::Broken
+                && call.called() == Some(cluster)
+                && (finding.is_ongoing || !call.ongoing)
+        });
+        findings.push(finding);
+    }
+    findings
+}
+
+fn failing_pods<'a>(
+    context: &DiagnosisContext<'_>,
+    backend: &BackendRequests<'a>,
+    cluster: &'a ClusterName,
+    requests: &ClusterRequests<'a>,
+) -> Option<Finding<'a>> {
+    let (service, at_pods, seen) = (backend.service, &requests.at_pods.minute, &backend.total.minute);
+    let failing: Vec<&IndexedPod<'_>> =
+        requests.pods.iter().filter(|pod| pod.counts.minute.failures > 0).collect();
+    let outlier = failing.iter().filter(|pod| !is_removed(context, service, cluster, pod.address));
+    let outlier = outlier
+        .filter_map(|pod| outlier_severity(pod.counts.minute.failures, pod.counts.minute.finished()))
+        .max();
+    let own = error_rate_severity(at_pods.failures, at_pods.finished()).or(outlier)?;
+    // Retries, and the pods of other clusters, can hide the errors from the callers.
+    let seen = if seen.requests == 0 { at_pods } else { seen };
+    let of_callers = error_rate_severity(seen.failures, seen.finished());
+    let mut statuses = describe_statuses(at_pods, |status| status.outcome == RequestOutcome::Failure);
+    if statuses.is_empty() {
+        statuses.push_str("a server error or a closed connection");
+    }
+    let broken = backend
+        .errors
+        .iter()
+        .find(|one| one.error.cause == ProxyErrorCause::BadResponse && one.called_cluster() == Some(cluster));
+    let broken = broken.map(|one| format!("; a proxy reports: {}", quote_untrusted(&one.error.message)));
+    let pods = failing.iter().map(|pod| {
+        format!(
+            "{} ({} of {})",
+            quote_untrusted(pod.name),
+            pod.counts.minute.failures,
+            pod.counts.minute.finished()
+        )
+    });
+    let is_ejected = requests.ejections.iter().any(|(_, ejection)| is_in_effect(context, ejection));
+    let hidden = match of_callers {
+        None if is_ejected => "callers have ejected the failing pods, and",
+        None if seen.retries > 0 => "callers retry, and",
+        _ => "its callers",
+    };
+    let problem = Problem {
+        code: Code::HighErrorRate,
+        severity: of_callers.map_or(ProblemSeverity::Warning, |_| own),
+        subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
+        since: None,
+        affects: format!("{hidden} got an error for {} of {} requests", seen.failures, seen.finished()),
+        affected_services: BTreeSet::new(),
+        message: format!(
+            "{service} in {cluster} fails {}% of its requests with {statuses}: {}{}",
+            percent(at_pods.failures, at_pods.finished()).max(1),
+            list(pods),
+            broken.unwrap_or_default()
+        ),
+        next_step: format!(
+            "read the log of these pods. `sealane tap {service} --failures` shows the requests"
+        ),
+    };
+    let symptom = Symptom {
+        service,
+        clusters: [cluster].into(),
+        kind: SymptomKind::Failing,
+        requests: at_pods.failures,
+    };
+    let finding = Finding::counted(problem, is_ejected || requests.at_pods.recent.failures > 0);
+    Some(Finding { symptom: Some(symptom), failures: at_pods.failures, ..finding })
+}
+
+/// Whether a pod is no longer a ready endpoint. The servers know that only of exported services.
+fn is_removed(
+    context: &DiagnosisContext<'_>,
+    service: &ServiceKey,
+    cluster: &ClusterName,
+    address: Option<IpAddr>,
+) -> bool {
+    let mut endpoints = context.endpoints(service, cluster).peekable();
+    endpoints.peek().is_some()
+        && address
+            .is_some_and(|address| !endpoints.any(|endpoint| endpoint.ready && endpoint.address == address))
+}
+
+/// Whether the target would get requests without the ejection.
+fn is_in_effect(context: &DiagnosisContext<'_>, ejection: &Ejection) -> bool {
+    let Ejection { service, cluster, target, .. } = ejection;
+    match target {
+        EjectedTarget::Cluster => true,
+        EjectedTarget::Address(address) => !is_removed(context, service, cluster, Some(*address)),
+        EjectedTarget::Endpoint(id) => {
+            context.endpoints(service, cluster).any(|one| one.ready && one.id == *id)
+        }
+    }
+}
+
+/// Lasting ejections that no `known` problem explains. An ejected pod gets too few requests for an error rate.
+pub(super) fn find_ejected<'a>(
+    context: &DiagnosisContext<'_>,
+    backend: &BackendRequests<'a>,
+    known: &[Finding<'_>],
+) -> Vec<Finding<'a>> {
+    let is_explained = |cluster: &ClusterName| {
+        known.iter().map(|known| &known.problem).any(|problem| {
+            let is_there = match &problem.subject {
+                AffectedObject::Cluster(name) => name == cluster,
+                AffectedObject::Service(service, name) => {
+                    service == backend.service && name.as_ref().is_none_or(|name| name == cluster)
+                }
+                _ => false,
+            };
+            is_there && problem.affects_traffic() && problem.severity > ProblemSeverity::Notice
+        })
+    };
+    let clusters = backend
+        .clusters
+        .iter()
+        .filter(|(cluster, requests)| !requests.ejections.is_empty() && !is_explained(cluster));
+    clusters.filter_map(|(cluster, requests)| ejected(context, backend, cluster, requests)).collect()
+}
+
+fn ejected<'a>(
+    context: &DiagnosisContext<'_>,
+    backend: &BackendRequests<'a>,
+    cluster: &'a ClusterName,
+    requests: &ClusterRequests<'a>,
+) -> Option<Finding<'a>> {
+    let (service, seen) = (backend.service, &backend.total.minute);
+    let summary = context
+        .summaries()
+        .find(|(called, ..)| called.name == *cluster)
+        .map(|(_, summary, _)| &summary.requests);
+    let (mut callers, mut targets, mut bad) = (BTreeSet::new(), BTreeSet::new(), 0);
+    for &(caller, ejection) in &requests.ejections {
+        let since = context.facts.traffic_history.ejected_since(ejection);
+        let name = ejection.pod(context.facts.state, summary);
+        let pods = || requests.pods.iter().filter(|pod| name.as_ref().is_none_or(|name| name == pod.name));
+        let failed = sum(pods().flat_map(|pod| [pod.counts.minute.failures, pod.counts.minute.unanswered]));
+        let attempts = sum(pods().map(|pod| pod.counts.minute.requests));
+        // Only a request ends an ejection, so that of an idle caller outlasts the failure.
+        let is_calling = backend.flows.iter().any(|one| one.flow.from_cluster == Some(caller));
+        let is_lasting = since.is_some_and(|since| context.facts.now.since(since) >= MIN_EJECTION_PERIOD_MS);
+        if is_lasting && is_calling && (failed > 0 || attempts == 0) && is_in_effect(context, ejection) {
+            let evidence = match attempts {
+                0 => "no request arrived in the last minute".to_owned(),
+                _ => format!("{failed} of {attempts} requests failed or got no response"),
+            };
+            callers.insert(caller);
+            targets.insert(format!(
+                "{} ({evidence})",
+                name.as_deref().map_or("all pods".to_owned(), quote_untrusted)
+            ));
+            bad = bad.max(failed);
+        }
+    }
+    let from = *callers.first()?;
+    let problem = Problem {
+        code: Code::HighErrorRate,
+        severity: ProblemSeverity::Warning,
+        subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
+        since: None,
+        affects: format!(
+            "callers use the other endpoints, and got an error for {} of {} requests",
+            seen.failures,
+            seen.finished()
+        ),
+        affected_services: BTreeSet::new(),
+        message: format!(
+            "{service} in {cluster} keeps failing, so callers in {} have ejected {}",
+            list(callers),
+            list(targets)
+        ),
+        next_step: format!(
+            "read the logs of these pods and their sidecars. `sealane explain {service} --from {from}` shows where requests go"
+        ),
+    };
+    let symptom = (bad > 0).then(|| Symptom {
+        service,
+        clusters: [cluster].into(),
+        kind: SymptomKind::Failing,
+        requests: bad,
+    });
+    Some(Finding { symptom, ..Finding::counted(problem, true) })
+}

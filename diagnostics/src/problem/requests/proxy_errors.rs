@@ -1,0 +1,250 @@
+//! Requests that a proxy answered itself because of a route or a policy. Each cause and object gives one problem.
+
+use super::finding::{
+    ERROR_PERCENT, Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, WARNING_PERCENT, describe_caller,
+    describe_latency, error_rate_severity, outlier_severity, percent, unanimous,
+};
+use super::index::{BackendRequests, IndexedError, sum};
+use crate::problem::calls::FailureIndex;
+use crate::problem::context::DiagnosisContext;
+use crate::problem::formatting::{list, pluralize, quote_untrusted};
+use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::diagnostics::requests::{ProxyErrorCause, ProxyErrorCount};
+use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
+use sealane_core::name::ClusterName;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Refusals may be intended, so they are an error only from this share of a service's requests.
+const REFUSAL_ERROR_PERCENT: u64 = 50;
+
+/// `None` if the error only follows from a failure of a connection, a pod or the proxy.
+fn code(error: &ProxyErrorCount) -> Option<Code> {
+    Some(match error.cause {
+        ProxyErrorCause::Unavailable | ProxyErrorCause::BadResponse => return None,
+        ProxyErrorCause::Limit if error.object.is_empty() => return None,
+        ProxyErrorCause::Limit => Code::CircuitBreakerOpen,
+        ProxyErrorCause::BadRequest => Code::ClientErrors,
+        ProxyErrorCause::Denied | ProxyErrorCause::Unauthenticated => Code::CallerNotAllowed,
+        ProxyErrorCause::AuthorizationUnavailable => Code::AccessCheckUnavailable,
+        ProxyErrorCause::NoRoute => Code::NoRouteMatches,
+        ProxyErrorCause::InvalidRoute => Code::RouteFailsRequests,
+        ProxyErrorCause::Timeout => Code::RequestTimeout,
+        ProxyErrorCause::RateLimited => Code::RateLimited,
+        ProxyErrorCause::Injected => Code::FaultInjected,
+    })
+}
+
+/// Whether a called proxy denied a whole connection, and not one request.
+fn is_denied_connection(error: &ProxyErrorCount) -> bool {
+    error.cause == ProxyErrorCause::Denied
+        && error.edge.side == ConnectionSide::Called
+        && error.request.is_empty()
+}
+
+/// Whether a caller answered a request with 403, because the called proxy denied its connection.
+fn is_relayed_denial(error: &ProxyErrorCount) -> bool {
+    error.cause == ProxyErrorCause::Denied
+        && error.edge.side == ConnectionSide::Calling
+        && error.object.is_empty()
+}
+
+pub(super) fn find<'a>(
+    context: &DiagnosisContext<'_>,
+    backend: &BackendRequests<'a>,
+    calls: &mut FailureIndex<'_>,
+) -> Vec<Finding<'a>> {
+    // Both ends report a denied connection as a failed one too. Only this report names the policy.
+    let denying: BTreeSet<_> =
+        backend.errors.iter().filter(|one| is_denied_connection(one.error)).map(|one| one.reporter).collect();
+    for &cluster in &denying {
+        calls.take_caused(backend.service, cluster, |call| {
+            call.reporter == cluster && call.failure.reason == CallFailureReason::NotAllowed
+        });
+    }
+    let mut groups: BTreeMap<_, Vec<&IndexedError<'a>>> = BTreeMap::new();
+    for one in backend.errors.iter().filter(|one| denying.is_empty() || !is_relayed_denial(one.error)) {
+        groups.entry((one.error.cause, &one.error.object)).or_default().push(one);
+    }
+    let finding = |mut errors: Vec<&IndexedError<'a>>| {
+        errors.sort_by_key(|one| Reverse((one.is_ongoing, one.error.count)));
+        let mut count = sum(errors.iter().map(|one| one.error.count));
+        if errors.iter().any(|one| is_denied_connection(one.error)) {
+            let relayed = backend.errors.iter().filter(|one| is_relayed_denial(one.error));
+            count = count.max(sum(relayed.map(|one| one.error.count)));
+        }
+        ErrorGroup { backend, example: errors.first()?, count, errors: &errors }.finding(context)
+    };
+    groups.into_values().filter_map(finding).collect()
+}
+
+/// The errors of one backend with the same cause and object.
+struct ErrorGroup<'a, 'b> {
+    backend: &'b BackendRequests<'a>,
+    errors: &'b [&'b IndexedError<'a>],
+    /// The most frequent of the ongoing errors, or else of all.
+    example: &'b IndexedError<'a>,
+    count: u64,
+}
+
+impl<'a> ErrorGroup<'a, '_> {
+    fn finding(&self, context: &DiagnosisContext<'_>) -> Option<Finding<'a>> {
+        let (service, code, count) = (self.backend.service, code(self.example.error)?, self.count);
+        let cluster = unanimous(self.errors.iter().map(|one| one.called_cluster())).flatten();
+        let verb = if self.refusal_warning_percent().is_some() { "were refused" } else { "failed" };
+        let problem = Problem {
+            code,
+            severity: self.severity()?,
+            subject: AffectedObject::Service(service.clone(), cluster.cloned()),
+            since: None,
+            affects: match self.counts_connections() {
+                true => format!("{service} refused {}", pluralize(count, "connection")),
+                false => format!(
+                    "{count} of {} requests to {service} {verb}",
+                    self.backend.total.minute.requests.max(count)
+                ),
+            },
+            affected_services: self.errors.iter().map(|one| one.error.edge.service.clone()).collect(),
+            message: self.message(context, cluster),
+            next_step: self.next_step(),
+        };
+        let symptom = matches!(code, Code::RequestTimeout | Code::CircuitBreakerOpen).then(|| Symptom {
+            service,
+            clusters: cluster
+                .map_or_else(|| self.backend.clusters.keys().copied().collect(), |one| [one].into()),
+            kind: SymptomKind::Slow,
+            requests: count,
+        });
+        let failures = if self.refusal_warning_percent().is_some() { 0 } else { count };
+        Some(Finding { symptom, failures, ..Finding::counted(problem, self.example.is_ongoing) })
+    }
+
+    /// Whether the count is of connections that carried no counted request.
+    fn counts_connections(&self) -> bool {
+        is_denied_connection(self.example.error) && self.backend.total.minute.refused == 0
+    }
+
+    /// For a refusal, the share of its callers' requests from which it is a warning. `None` for a failure.
+    fn refusal_warning_percent(&self) -> Option<u64> {
+        match self.example.error.cause {
+            ProxyErrorCause::Denied | ProxyErrorCause::NoRoute => Some(WARNING_PERCENT),
+            // Bursts, expired tokens and broken clients are part of normal traffic.
+            ProxyErrorCause::RateLimited | ProxyErrorCause::Unauthenticated | ProxyErrorCause::BadRequest => {
+                Some(ERROR_PERCENT)
+            }
+            _ => None,
+        }
+    }
+
+    fn severity(&self) -> Option<ProblemSeverity> {
+        let (count, all) = (self.count, self.backend.total.minute.requests);
+        let callers: BTreeSet<_> =
+            self.errors.iter().map(|one| one.error.edge.ends(one.reporter)[0]).collect();
+        let route =
+            unanimous(self.errors.iter().map(|one| &one.error.edge.route)).filter(|route| !route.is_empty());
+        let flows = self.backend.flows.iter().map(|one| &one.flow).filter(|flow| {
+            callers
+                .iter()
+                .any(|caller| (caller.cluster, caller.workload) == (flow.from_cluster, flow.from_workload))
+                && route.is_none_or(|route| *route == flow.edge.route)
+        });
+        let of_callers = sum(flows.map(|flow| flow.counts.requests));
+        let is_frequent = count >= MIN_FAILED_REQUESTS;
+        let severity = match self.refusal_warning_percent() {
+            None => error_rate_severity(count, all).or(outlier_severity(count, of_callers)),
+            Some(_) if !is_frequent => None,
+            Some(_) if self.counts_connections() => Some(ProblemSeverity::Warning),
+            Some(_) if percent(count, all) >= REFUSAL_ERROR_PERCENT => Some(ProblemSeverity::Error),
+            Some(limit) => (percent(count, of_callers) >= limit).then_some(ProblemSeverity::Warning),
+        };
+        let is_notable =
+            self.example.error.cause == ProxyErrorCause::Denied || (is_frequent && percent(count, all) > 0);
+        severity.or(is_notable.then_some(ProblemSeverity::Notice))
+    }
+
+    /// Names the requests and their callers, such as `POST /api/items of shop/client in east`.
+    fn requests(&self) -> String {
+        let unnamed = if self.counts_connections() { "connections" } else { "requests" };
+        let mut callers: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        for one in self.errors.iter().filter(|one| one.is_ongoing == self.example.is_ongoing) {
+            let request = if one.error.request.is_empty() { unnamed } else { &one.error.request };
+            callers.entry(request).or_default().insert(describe_caller(one.error.edge.ends(one.reporter)[0]));
+        }
+        list(
+            callers
+                .into_iter()
+                .map(|(request, callers)| format!("{} of {}", quote_untrusted(request), list(callers))),
+        )
+    }
+
+    fn message(&self, context: &DiagnosisContext<'_>, cluster: Option<&ClusterName>) -> String {
+        let (error, service, requests) = (self.example.error, self.backend.service, self.requests());
+        let object =
+            if error.object.is_empty() { "the mesh".to_owned() } else { quote_untrusted(&error.object) };
+        let what = match error.cause {
+            ProxyErrorCause::NoRoute => {
+                return format!("no rule of the routes of {service} matches {requests}");
+            }
+            ProxyErrorCause::Denied => format!("{object} denies {requests}"),
+            ProxyErrorCause::Unauthenticated => format!("{object} finds no valid token in {requests}"),
+            ProxyErrorCause::AuthorizationUnavailable => format!("{object} cannot check {requests}"),
+            ProxyErrorCause::RateLimited => format!("the rate limit of {object} refuses {requests}"),
+            ProxyErrorCause::Timeout => {
+                let there = cluster.map(|cluster| format!(" in {cluster}")).unwrap_or_default();
+                let usual =
+                    context.facts.traffic_history.baseline(service, cluster).and_then(|usual| usual.latency);
+                let usual = usual.map(|usual| {
+                    format!(", whose p50 in the last hour was {},", describe_latency(usual.p50_us))
+                });
+                format!(
+                    "{service}{there}{} does not answer {requests} within the timeout of {object}",
+                    usual.unwrap_or_default()
+                )
+            }
+            _ => format!("{object} rejects {requests}"),
+        };
+        if error.message.is_empty() { what } else { format!("{what}: {}", quote_untrusted(&error.message)) }
+    }
+
+    fn next_step(&self) -> String {
+        let IndexedError { reporter, error, .. } = self.example;
+        let (service, from) = (&error.edge.service, error.edge.ends(reporter)[0].cluster.unwrap_or(reporter));
+        let explain = format!("`sealane explain {service} --from {from}`");
+        match error.cause {
+            ProxyErrorCause::Denied => {
+                format!(
+                    "if these requests should pass, change the policy. {explain} lists the callers and the rules"
+                )
+            }
+            ProxyErrorCause::Unauthenticated => {
+                "compare the callers' tokens with the issuer and the audiences that `sealane policies` shows"
+                    .to_owned()
+            }
+            ProxyErrorCause::AuthorizationUnavailable => {
+                "restore the authorizer or the token issuer that `sealane policies` shows for this policy"
+                    .to_owned()
+            }
+            ProxyErrorCause::NoRoute => {
+                "add a rule for these requests, or one without matches. `sealane routes` lists the routes"
+                    .to_owned()
+            }
+            ProxyErrorCause::InvalidRoute => {
+                "correct the route. `sealane routes` shows its conditions".to_owned()
+            }
+            ProxyErrorCause::Timeout => format!(
+                "if the service has become slower, `sealane stat {service} --by pod` shows where. Otherwise raise the timeout"
+            ),
+            ProxyErrorCause::RateLimited => {
+                "if this load is expected, raise the policy's `rateLimit`".to_owned()
+            }
+            ProxyErrorCause::Limit => format!(
+                "run `sealane stat {service}` to see whether the service has become slower. Otherwise raise the policy's `circuitBreaker`"
+            ),
+            ProxyErrorCause::Injected => "remove the fault from the policy when the test is over".to_owned(),
+            ProxyErrorCause::BadRequest | ProxyErrorCause::Unavailable | ProxyErrorCause::BadResponse => {
+                "correct the client. If it does not speak HTTP, set the port's `appProtocol` to `tcp`"
+                    .to_owned()
+            }
+        }
+    }
+}

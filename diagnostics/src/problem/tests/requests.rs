@@ -1,0 +1,212 @@
+//! Each ordinary failure of requests gives one problem that names it, and harmless traffic gives none.
+
+use super::traffic::*;
+use super::*;
+use sealane_core::diagnostics::requests::ProxyErrorCause::*;
+use sealane_core::diagnostics::requests::{EjectedTarget, Ejection};
+
+fn eject(fixture: &mut DiagnosisFixture, pod: u8) -> &mut DiagnosisFixture {
+    let target = EjectedTarget::Address([10, 0, 0, pod].into());
+    fixture.summary("east").requests.ejections.push(Ejection {
+        service: shop("cart"),
+        cluster: name("west"),
+        target,
+        proxies: 1,
+    });
+    fixture.sent("client", "cart", &[ok(600)]).served("cart", 2, &[ok(600)])
+}
+
+fn canary<'a>(fixture: &'a mut DiagnosisFixture, batches: &[Batch]) -> &'a mut DiagnosisFixture {
+    fixture.requests("client", "canary", batches).summary("east").requests.edges[0].0.service = shop("cart");
+    fixture.cart(&[ok(900)]).pass(5)
+}
+
+#[test]
+fn errors_of_proxies_are_named_by_their_cause() {
+    check(&[
+        ("denial", |f| f.rejected("client", Denied, 50), "error caller-not-allowed cart"),
+        (
+            "one method",
+            |f| f.cart(&[ok(90)]).rejected("client", Denied, 10),
+            "warning caller-not-allowed cart",
+        ),
+        (
+            "small caller",
+            |f| f.cart(&[ok(900)]).rejected("job", Denied, 6),
+            "warning caller-not-allowed cart",
+        ),
+        ("one denial", |f| f.cart(&[ok(900)]).rejected("job", Denied, 1), "notice caller-not-allowed cart"),
+        ("tokens", |f| f.rejected("client", Unauthenticated, 50), "error caller-not-allowed cart"),
+        (
+            "authorizer",
+            |f| f.rejected("client", AuthorizationUnavailable, 50),
+            "error access-check-unavailable cart",
+        ),
+        ("rate limit", |f| f.cart(&[ok(10)]).rejected("client", RateLimited, 90), "error rate-limited cart"),
+        ("burst", |f| f.cart(&[ok(90)]).rejected("client", RateLimited, 10), "notice rate-limited cart"),
+        ("breaker", |f| f.rejected("client", Limit, 50), "error circuit-breaker-open cart"),
+        ("no rule", |f| f.rejected("client", NoRoute, 50), "error no-route-matches cart"),
+        ("backend", |f| f.rejected("client", InvalidRoute, 50), "error route-fails-requests cart"),
+        ("abort", |f| f.cart(&[ok(90)]).rejected("client", Injected, 10), "warning fault-injected cart"),
+        ("malformed", |f| f.rejected("client", BadRequest, 50), "error client-errors cart"),
+        ("unavailable", |f| f.rejected("client", Unavailable, 50), "error high-error-rate cart"),
+        (
+            "timeout",
+            |f| f.rejected("client", Timeout, 50).served("cart", 1, &[cancelled(50, 0)]),
+            "error request-timeout cart",
+        ),
+        (
+            "two causes",
+            |f| f.cart(&[failed(80)]).rejected("client", Denied, 20),
+            "error high-error-rate cart, warning caller-not-allowed cart",
+        ),
+        (
+            "repaired",
+            |f| f.rejected("client", NoRoute, 50).recently(|f| f.cart(&[ok(9)])),
+            "notice no-route-matches cart",
+        ),
+    ]);
+}
+
+#[test]
+fn failing_and_slow_applications_are_named() {
+    check(&[
+        ("half", |f| f.cart(&[ok(50), failed(50)]), "error high-error-rate cart"),
+        ("a few", |f| f.cart(&[ok(95), failed(5)]), "warning high-error-rate cart"),
+        ("retried", |f| f.cart(&[ok(50)]).served("cart", 1, &[failed(50)]), "warning high-error-rate cart"),
+        ("outlier", |f| eject(f, 1).served("cart", 1, &[failed(5)]), "warning high-error-rate cart"),
+        (
+            "probes fail",
+            |f| eject(f, 1).served("cart", 1, &[failed(2)]).pass(600),
+            "warning high-error-rate cart",
+        ),
+        ("probes are lost", |f| eject(f, 1).pass(30), "warning high-error-rate cart"),
+        ("no pod reports", |f| f.sent("client", "cart", &[failed(50)]), "error high-error-rate cart"),
+        ("repaired", |f| f.cart(&[failed(50)]).recently(|f| f.cart(&[ok(9)])), "notice high-error-rate cart"),
+        ("failing canary", |f| canary(f, &[failed(10)]), "error high-error-rate canary +cart"),
+        ("slow canary", |f| canary(f, &[slow(10, 3_000)]), "warning high-latency canary +cart"),
+        ("silent canary", |f| canary(f, &[cancelled(10, 0)]), "warning application-hangs canary +cart"),
+        ("slow for long", |f| f.cart(&[slow(20, 3_000)]).pass(3_000), "warning high-latency cart"),
+        (
+            "slow pod",
+            |f| f.cart(&[ok(500)]).served("cart", 2, &[slow(6, 3_000)]),
+            "warning high-latency cart",
+        ),
+        (
+            "hangs",
+            |f| f.cart(&[ok(50)]).recently(|f| f.cart(&[cancelled(9, 0)])),
+            "warning application-hangs cart",
+        ),
+        ("only 401", |f| f.cart(&[answered(50, 401)]), "warning client-errors cart"),
+        ("only 404", |f| f.cart(&[answered(50, 404)]), "notice client-errors cart"),
+    ]);
+}
+
+#[test]
+fn harmless_traffic_is_no_problem() {
+    check(&[
+        ("idle", |f| f, ""),
+        ("long polls", |f| f.cart(&[ok(30), cancelled(70, 0)]), ""),
+        ("only long polls", |f| f.requests("client", "queue", &[cancelled(70, 0)]).pass(120), ""),
+        ("closed streams", |f| f.cart(&[cancelled(70, 200)]), ""),
+        ("404", |f| f.cart(&[ok(30), answered(70, 404)]), ""),
+        ("always 404", |f| f.requests("client", "cache", &[answered(70, 404)]).pass(120), ""),
+        ("little traffic", |f| f.cart(&[failed(1), slow(3, 3_000)]), ""),
+        ("rare errors", |f| f.cart(&[ok(990), failed(10)]), ""),
+        ("rare timeouts", |f| f.cart(&[ok(990)]).rejected("client", Timeout, 6), ""),
+        ("expired tokens", |f| f.cart(&[ok(990)]).rejected("client", Unauthenticated, 6), ""),
+        ("a little slower", |f| f.cart(&[slow(100, 90)]), ""),
+        ("a slow tail", |f| f.cart(&[ok(70), slow(30, 9_000)]), ""),
+        ("always slow", |f| f.requests("client", "reports", &[slow(20, 3_000)]).pass(120), ""),
+        ("slow for an hour", |f| f.cart(&[slow(20, 3_000)]).pass(3_700), ""),
+        ("short ejection", |f| eject(f, 1).pass(10), ""),
+        ("replaced pod", |f| eject(f, 9).served("cart", 9, &[failed(6)]).pass(30), ""),
+    ]);
+}
+
+#[test]
+fn messages_name_the_object_and_the_figures() {
+    let scenarios: [Scenario; 5] = [
+        (
+            "denial",
+            |f| f.rejected("client", Denied, 50),
+            "AccessPolicy shop/cart-api denies POST /api/items of shop/client in east: details",
+        ),
+        (
+            "pods",
+            |f| f.cart(&[failed(50)]).served("cart", 2, &[ok(50)]),
+            "shop/cart in west fails 50% of its requests with status 500: shop/cart-1 (50 of 50)",
+        ),
+        (
+            "slow",
+            |f| f.cart(&[slow(20, 3_000)]),
+            "shop/cart in west is slow at shop/cart-1: its p50 is 3.8 s, and was 38 ms in the last hour",
+        ),
+        (
+            "network",
+            |f| f.sent("client", "cart", &[slow(20, 3_000)]).served("cart", 1, &[ok(20)]),
+            "shop/cart in west is slow: its p50 is 3.8 s, and was 38 ms in the last hour. Its pods answer in 38 ms",
+        ),
+        (
+            "ejected",
+            |f| eject(f, 1).served("cart", 1, &[failed(2)]).pass(30),
+            "shop/cart in west keeps failing, so callers in east have ejected shop/cart-1 (2 of 2 requests failed or got no response)",
+        ),
+    ];
+    for (name, traffic, expected) in scenarios {
+        assert_eq!(traffic(&mut healthy()).problems()[0].message, expected, "{name}");
+    }
+}
+
+#[test]
+fn a_refused_plaintext_connection_is_reported_without_any_request() {
+    let mut fixture = healthy();
+    fixture.rejected("client", Denied, 9).summary("east").requests.edges.clear();
+    let error = &mut fixture.summary("west").requests.proxy_errors[0];
+    (error.request, error.edge.peer_cluster) = (String::new(), None);
+    assert_eq!(fixture.verdict(), "warning caller-not-allowed cart");
+    assert_eq!(fixture.problems()[0].affects, "shop/cart refused 9 connections in the last minute");
+}
+
+#[test]
+fn failed_connections_explain_failed_requests_unless_they_are_rare_or_over() {
+    for (batches, connections, last_ms, expected) in [
+        ([ok(100_000), failed(4)], 4, 0, ""),
+        ([ok(50), failed(50)], 50, 0, "error calls-fail cart"),
+        ([ok(50), failed(50)], 4, 25_000, "error high-error-rate cart"),
+    ] {
+        let mut fixture = healthy();
+        fixture.sent("client", "cart", &batches).fail_calls(
+            ("east", Some("west")),
+            "shop/cart",
+            CallFailureReason::Broken,
+            connections,
+        );
+        fixture.summary("east").failures[0].last_ms = last_ms;
+        assert_eq!(fixture.verdict(), expected);
+    }
+}
+
+#[test]
+fn a_refusing_application_is_a_notice_once_it_answers_again() {
+    let mut fixture = healthy();
+    let refused = failure(
+        "shop/cart",
+        (ConnectionSide::Called, Some("east")),
+        CallFailureReason::ApplicationRefused,
+        50,
+    );
+    fixture.summary("west").failures.push(CallFailure { last_ms: 25_000, ..refused });
+    assert_eq!(fixture.rejected("client", Unavailable, 50).verdict(), "error application-refuses cart");
+    assert_eq!(fixture.recently(|f| f.cart(&[ok(9)])).verdict(), "notice application-refuses cart");
+}
+
+#[test]
+fn an_application_behind_an_unreachable_gateway_is_not_said_to_hang() {
+    let mut fixture = healthy();
+    fixture.world.put("east", vec![sealane_core::testing::lanes(&[("west", state::LaneVerdict::Down)])]);
+    assert_eq!(
+        fixture.sent("client", "cart", &[cancelled(50, 0)]).verdict(),
+        "error gateway-unreachable west +cart"
+    );
+}
