@@ -3,6 +3,7 @@
 
 pub mod dependencies;
 pub mod error_prefix;
+pub mod findings;
 pub mod foreign;
 pub mod invariants;
 pub mod requests;

@@ -127,6 +127,10 @@ fn resolve_rules(
             invalid
         })
     };
+    // The condition names the first failure, so check the backends that get traffic before mirrors and idle backends.
+    for reference in object.backends_with_traffic() {
+        backend(reference);
+    }
     let rules = object.rules().iter().map(|rule| rule.map(&mut backend)).collect();
     let condition =
         failure.unwrap_or_else(|| RouteCondition::holds("ResolvedRefs", "All backends exist".to_owned()));

@@ -19,6 +19,12 @@ impl RouteDuration {
     }
 }
 
+impl std::fmt::Display for RouteDuration {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
 fn parse(mut text: &str) -> Option<Duration> {
     let mut millis = 0;
     for _ in 0..4 {

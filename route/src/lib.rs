@@ -7,8 +7,10 @@
 
 pub mod access;
 pub mod compile;
+pub mod describe;
 pub mod duration;
 pub mod filter;
+pub mod findings;
 pub mod kind;
 pub mod limits;
 pub mod matcher;

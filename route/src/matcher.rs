@@ -96,6 +96,16 @@ impl Bucket {
     }
 }
 
+/// The positions of each rule and of its match, in the order of precedence.
+pub(crate) fn precedence_order(routes: &PortRoutes) -> Vec<(usize, usize)> {
+    let rules = routes.rules.iter().enumerate();
+    let mut order: Vec<_> =
+        rules.flat_map(|(rule, r)| (0..r.matches.len()).map(move |at| (rule, at))).collect();
+    // The sort is stable, so the oldest route and its first rule win a tie.
+    order.sort_by_key(|(rule, at)| routes.rules[*rule].matches[*at].precedence());
+    order
+}
+
 /// The rule that a request matched.
 #[derive(Debug, Clone, Copy)]
 pub struct MatchedRule<'a> {
@@ -124,11 +134,7 @@ impl RouteMatcher {
     /// Indexes the rules of a port.
     #[must_use]
     pub fn new(routes: PortRoutes) -> Self {
-        let rules = routes.rules.iter().enumerate();
-        let mut order: Vec<_> =
-            rules.flat_map(|(rule, r)| (0..r.matches.len()).map(move |at| (rule, at))).collect();
-        // The sort is stable, so the oldest route and its first rule win a tie.
-        order.sort_by_key(|(rule, at)| routes.rules[*rule].matches[*at].precedence());
+        let order = precedence_order(&routes);
         let conditions = |rank: Rank| &routes.rules[order[rank].0].matches[order[rank].1];
         let mut path_patterns = PatternIndex::default();
         let (mut exact, mut prefixes) = (HashMap::<_, Bucket>::new(), HashMap::<_, Bucket>::new());

@@ -106,7 +106,8 @@ impl TryFrom<String> for Pattern {
             Err(error) => {
                 let error = error.to_string();
                 let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-                Err(format!("{text:?} is not a regular expression: {cause}"))
+                // The text is left out, because it may be the value of a header.
+                Err(format!("is not a regular expression: {cause}"))
             }
         }
     }

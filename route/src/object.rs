@@ -7,7 +7,7 @@ use crate::kind::ObjectKind;
 use crate::limits::MAX_RULES_PER_ROUTE;
 use crate::policy::TrafficPolicySpec;
 use crate::table::Rule;
-use crate::validation::{SpecError, ensure};
+use crate::validation::{SpecError, ensure, without_value};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::time::Millis;
 use serde::Deserialize;
@@ -61,7 +61,14 @@ fn read<T: DeserializeOwned>(value: &Value, field: &str) -> Result<T, SpecError>
         } else {
             format!("{field}.{}", error.path())
         };
-        SpecError::new(path, error.into_inner())
+        let reason = error.into_inner().to_string();
+        let is_secret = [".headers", ".queryParams", "HeaderModifier"].iter().any(|part| path.contains(part));
+        match path.split_once(':') {
+            _ if !is_secret => SpecError::new(path, reason),
+            // YAML reads `value:text` as one key.
+            Some((key, _)) => SpecError::new(key, "needs a space after its colon"),
+            None => SpecError::new(path, without_value(reason)),
+        }
     })
 }
 
@@ -248,9 +255,16 @@ impl RoutingObject {
         self.meta.scope.as_deref() == Some("federation")
     }
 
-    /// The backends and mirrors that the rules name.
+    /// The backends whose weight is above 0.
+    pub(crate) fn backends_with_traffic(&self) -> impl Iterator<Item = &BackendRef> {
+        let backends = self.rules().iter().flat_map(|rule| &rule.backends);
+        backends.filter(|weighted| weighted.weight > 0).map(|weighted| &weighted.backend)
+    }
+
+    /// The backends and mirrors that the rules name, with repetitions. The backends that get traffic come first.
     pub fn backends(&self) -> impl Iterator<Item = &Target> {
-        self.rules().iter().flat_map(Rule::all_backends).filter_map(|backend| backend.target.as_ref().ok())
+        let all = self.backends_with_traffic().chain(self.rules().iter().flat_map(Rule::all_backends));
+        all.filter_map(|backend| backend.target.as_ref().ok())
     }
 
     /// The valid rules; none for a policy.

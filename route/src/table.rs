@@ -136,6 +136,12 @@ impl<B> Rule<B> {
         })
     }
 
+    /// A backend's part of the rule's traffic, from 0 to 1.
+    pub(crate) fn share_of(&self, backend: &WeightedBackend<B>) -> f64 {
+        f64::from(backend.weight)
+            / self.backends.iter().map(|other| f64::from(other.weight)).sum::<f64>().max(1.0)
+    }
+
     pub(crate) fn map<T>(&self, resolve: &mut impl FnMut(&B) -> T) -> Rule<T> {
         let filters = self.filters.map(resolve);
         let backend = |backend: &WeightedBackend<B>| WeightedBackend {

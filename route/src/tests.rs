@@ -2,6 +2,7 @@
 
 mod conditions;
 mod filters;
+mod findings;
 mod matching;
 mod policies;
 

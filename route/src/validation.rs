@@ -24,6 +24,20 @@ pub(crate) fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Res
     if holds { Ok(()) } else { Err(SpecError::new(field, reason)) }
 }
 
+/// Removes the value from serde's `invalid type: string "…", expected …`. Every reader of the federation sees these errors.
+#[must_use]
+pub fn without_value(reason: String) -> String {
+    match reason.strip_prefix("invalid type: ").and_then(|rest| rest.rsplit_once(", expected ")) {
+        Some((found, expected)) => {
+            format!(
+                "invalid type: {}, expected {expected}",
+                found.split(['"', '`']).next().unwrap_or_default().trim_end()
+            )
+        }
+        None => reason,
+    }
+}
+
 pub(crate) fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_token_byte)
 }

@@ -3,6 +3,9 @@
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
+/// The claims that hold OAuth scopes.
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+
 /// The payload of a token.
 pub type Claims = Map<String, Value>;
 
@@ -63,6 +66,13 @@ impl TokenRule {
                 .all(|(name, own)| other.claims.get(name).is_some_and(|values| includes(own, values)))
     }
 
+    /// The claims for which the rule lists a scope with a space. No OAuth scope has one.
+    pub fn scope_claims_with_spaces(&self) -> impl Iterator<Item = &'static str> {
+        SCOPE_CLAIMS
+            .into_iter()
+            .filter(|name| self.claims.get(*name).into_iter().flatten().any(|value| value.contains(' ')))
+    }
+
     /// Checks the audience and the rule's other claims.
     ///
     /// # Errors
@@ -85,7 +95,7 @@ fn has_claim(claims: &Claims, name: &str, values: &[String]) -> bool {
     };
     match find_claim(claims, name) {
         // OAuth separates scopes by spaces. Other claims contain real spaces.
-        Some(Value::String(scopes)) if matches!(name, "scope" | "scp") => scopes.split(' ').any(is_wanted),
+        Some(Value::String(scopes)) if SCOPE_CLAIMS.contains(&name) => scopes.split(' ').any(is_wanted),
         Some(Value::Array(members)) => members.iter().any(matches),
         claim => claim.is_some_and(matches),
     }
