@@ -3,7 +3,7 @@
 //! Unknown fields are ignored, so a later version may add optional ones.
 
 use crate::access::{AccessQuery, AccessReport};
-use crate::config_objects::ReportedFinding;
+use crate::config_objects::{ClusterObjects, ConfigCategory, ConfigFilter, ReportedFinding};
 use crate::routes::{
     ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares, SharesChange,
 };
@@ -14,6 +14,13 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteQuery {
+    /// Which routes or policies does the cluster have?
+    List {
+        /// Routes or policies.
+        category: ConfigCategory,
+        /// Which of them.
+        filter: ConfigFilter,
+    },
     /// Which objects and which revision have the agent replica and its proxies applied?
     Rollout {
         /// The objects.
@@ -68,6 +75,8 @@ pub enum RouteQuery {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteAnswer {
+    /// The cluster's objects.
+    List(ClusterObjects),
     /// The state of one agent replica.
     Rollout(ReplicaRollout),
     /// The verdict of each rule.

@@ -6,6 +6,7 @@ mod unused_globals;
 
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
 use crate::commands::check::{self, CheckArgs};
+use crate::commands::config_objects::{self, ConfigListArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
 use crate::commands::explain::RequestArgs;
 use crate::commands::history::HistoryArgs;
@@ -204,6 +205,12 @@ pub enum Command {
     /// Show the requests of a service as they happen, from both ends and all clusters that allow it.
     #[command(after_help = tap::HELP)]
     Tap(TapArgs),
+    /// List the routes of all clusters, with their rules and conditions.
+    #[command(after_help = config_objects::ROUTES_HELP)]
+    Routes(ConfigListArgs),
+    /// List the TrafficPolicies and AccessPolicies of all clusters, with their settings and conditions.
+    #[command(after_help = config_objects::POLICIES_HELP)]
+    Policies(ConfigListArgs),
     /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; run
     /// preflight checks on a machine or cluster; or preview what meshing a namespace would change.
     #[command(after_help = check::HELP)]
@@ -366,6 +373,8 @@ impl Command {
                 | Command::WhatIf(_)
                 | Command::Wait(_)
                 | Command::Stat(_)
+                | Command::Routes(_)
+                | Command::Policies(_)
                 | Command::Tap(_)
                 | Command::Ui(_)
                 | Command::Token(_)
@@ -386,6 +395,8 @@ impl Command {
             Command::Status(StatusArgs { watch, .. })
             | Command::Stat(StatArgs { watch, .. })
             | Command::Clusters { watch, .. }
+            | Command::Routes(ConfigListArgs { watch, .. })
+            | Command::Policies(ConfigListArgs { watch, .. })
             | Command::Services { watch, .. }
             | Command::Endpoints { watch, .. }
             | Command::Explain { watch, .. } => *watch,

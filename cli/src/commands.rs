@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod clusters;
+pub mod config_objects;
 pub mod diagnose;
 pub mod expire_leases;
 pub mod explain;

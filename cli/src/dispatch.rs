@@ -12,6 +12,7 @@ use crate::k8s::hub::{HubCluster, ServerAccess};
 use crate::options::GlobalArgs;
 use crate::{backup, commands, completion, convert, dns, federation_root, install, uninstall, validate};
 use anyhow::{Context, Result, bail, ensure};
+use sealane_api::config_objects::ConfigCategory;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::OutputFormat;
@@ -235,6 +236,12 @@ async fn once(client: StatusClient, command: &Command, format: OutputFormat) -> 
         }
         Command::Explain { asked, request, .. } => explain::run(&client, asked, request, format).await,
         Command::Mesh(MeshCommand::Show(args)) => mesh::show::run(&client, args, format).await,
+        Command::Routes(args) => {
+            commands::config_objects::run(&client, ConfigCategory::Routes, args, format).await
+        }
+        Command::Policies(args) => {
+            commands::config_objects::run(&client, ConfigCategory::Policies, args, format).await
+        }
         Command::Stat(args) => commands::stat::run(&client, args, format).await,
         Command::Tap(args) => commands::tap::run(&client, args, format).await,
         Command::Wait(args) => commands::wait::run(&client, args, format).await,

@@ -21,7 +21,8 @@ Examples:
   sealane validate -f manifests/ -o json         all YAML and JSON files, with subfolders
   helm template shop ./shop | sealane validate -f -
 
-The exit code is 1 if an object is invalid, a file is unreadable, or the input has no objects.";
+The exit code is 1 if an object is invalid, a file is unreadable, or the input has no objects. Warnings, such as a \
+shadowed route or an injected fault, do not change it.";
 
 /// Arguments of `sealane validate`.
 #[derive(Debug, Args)]
@@ -39,6 +40,9 @@ struct ValidationReport {
     /// The number of objects that belong to Kubernetes or to other controllers.
     skipped: usize,
     errors: Vec<ValidationError>,
+    /// Valid settings that have no effect, or that fail requests.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<ValidationError>,
 }
 
 #[derive(Debug, Serialize)]
@@ -71,12 +75,16 @@ impl ValidationReport {
             });
             Vec::new()
         });
-        for ValidatedObject { object, errors } in objects {
+        for ValidatedObject { object, errors, warnings } in objects {
             *(if errors.is_some() { &mut self.checked } else { &mut self.skipped }) += 1;
-            for (line, FieldError { field, reason }) in errors.into_iter().flatten() {
-                let (file, object, field) =
-                    (file.clone(), object.clone(), Some(field).filter(|f| !f.is_empty()));
-                self.errors.push(ValidationError { file, line: Some(line), object, field, reason });
+            for (found, list) in
+                [(errors.unwrap_or_default(), &mut self.errors), (warnings, &mut self.warnings)]
+            {
+                for (line, FieldError { field, reason }) in found {
+                    let (file, object, field) =
+                        (file.clone(), object.clone(), Some(field).filter(|f| !f.is_empty()));
+                    list.push(ValidationError { file, line: Some(line), object, field, reason });
+                }
             }
         }
     }
@@ -84,14 +92,18 @@ impl ValidationReport {
     fn text(&self) -> String {
         let count =
             |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
-        let summary = format!(
+        let mut summary = format!(
             "{} checked, {} skipped, {}",
             count(self.checked, "object"),
             self.skipped,
             count(self.errors.len(), "error")
         );
         let lines = self.errors.iter().map(|error| one_line(error.to_string()));
-        lines.chain([summary]).collect::<Vec<_>>().join("\n")
+        if !self.warnings.is_empty() {
+            summary += &format!(", {}", count(self.warnings.len(), "warning"));
+        }
+        let warnings = self.warnings.iter().map(|warning| one_line(format!("warning: {warning}")));
+        lines.chain(warnings).chain([summary]).collect::<Vec<_>>().join("\n")
     }
 }
 

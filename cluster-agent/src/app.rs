@@ -30,7 +30,7 @@ use crate::health::proxy_reconnect;
 use crate::node_mode::{NodeModeController, NodeService};
 use crate::proxy_api::config_service::{ConfigService, PROBE_QUEUE_CAPACITY};
 use crate::proxy_api::listener::proxy_acceptor;
-use crate::route_queries::RouteQuerySources;
+use crate::route_queries::{ListSources, RouteQuerySources};
 use crate::status::StatusReporter;
 use crate::status::admin::{self, AdminState};
 use crate::status::metrics::AgentMetrics;
@@ -333,6 +333,11 @@ impl Agent {
             lines: self.channels.access.clone(),
         };
         tasks.spawn(uplink::run_access_reporter(access, stop.clone()));
+        tasks.spawn(route_status::report_access_findings(
+            self.channels.policy_status_inputs(&index, &leadership),
+            self.channels.connection_stats.clone(),
+            stop.clone(),
+        ));
         self.spawn_dns(&tasks, &stop, dns, assigned.subscribe());
         let sink = SinkParts { platform, assigned, leadership: leadership.clone(), index: index.clone() };
         self.spawn_sink(&tasks, &writers, &stop, sink);
@@ -444,6 +449,7 @@ impl Agent {
             importer_coverage: c.importer_coverage.clone(),
             catalog_stream: c.catalog_stream.stream(),
             summaries: SummarySources {
+                sharing: self.args.telemetry.config_sharing(),
                 connection_stats: c.connection_stats.clone(),
                 proxies: c.proxies.subscribe(),
                 sync_state: c.source_status.sync_state(),
@@ -454,6 +460,11 @@ impl Agent {
             queries: diagnostics::QueryHandler::new(c.proxies.clone())
                 .with_taps(self.args.telemetry.allow_tap.then(|| c.connection_stats.clone()))
                 .with_routes(RouteQuerySources {
+                    lists: ListSources {
+                        routes: c.route_statuses.subscribe(),
+                        access: c.policy_status_inputs(index, leadership),
+                        sharing: self.args.telemetry.config_sharing(),
+                    },
                     cluster: self.own.cluster.clone(),
                     common: c.common.subscribe(),
                     index: index.clone(),
@@ -508,16 +519,7 @@ impl Agent {
                 };
                 tasks.spawn(replica_reports::run_report_exchange(client.clone(), exchange, stop.clone()));
                 self.spawn_reconnect_wait(tasks, stop, parts.index.clone());
-                let policies = sealane_agent_sink::kubernetes::policies::PolicyStatusInputs {
-                    index: parts.index,
-                    catalog: c.catalog.subscribe(),
-                    pod_changes: c.subscriptions.pod_changes(),
-                    config: c.common.subscribe(),
-                    proxies: c.proxies.subscribe(),
-                    others: c.other_replica_proxies.subscribe(),
-                    key_sets: c.key_sets.statuses.subscribe(),
-                    leadership: parts.leadership.clone(),
-                };
+                let policies = c.policy_status_inputs(&parts.index, &parts.leadership);
                 let run = sealane_agent_sink::kubernetes::policies::run_policy_status_reconciler(
                     client.clone(),
                     policies,

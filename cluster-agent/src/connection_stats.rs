@@ -16,11 +16,13 @@ pub(crate) use reporting_proxy::ReportingProxy;
 pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
 
+use crate::config_findings;
 use crate::dns::DnsMetrics;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
+use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
@@ -30,6 +32,7 @@ use sealane_core::diagnostics::summary::{
 use sealane_core::name::{Namespace, NetworkName, PodKey, ServiceKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
+use sealane_route::redact::ConfigSharing;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
@@ -61,6 +64,8 @@ pub struct ProxyStatsCollector {
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
     route_coverage: watch::Sender<Vec<RouteCoverage>>,
+    route_findings: watch::Sender<Vec<ConfigFinding>>,
+    access_findings: watch::Sender<Vec<ConfigFinding>>,
     foreign_reports: watch::Sender<Vec<ForeignReport>>,
     undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
@@ -110,6 +115,20 @@ impl ProxyStatsCollector {
     /// Sets which callers the routes of other clusters miss. A change is reported soon.
     pub(crate) fn set_route_coverage(&self, coverage: Vec<RouteCoverage>) {
         if self.route_coverage.send_replace(coverage) != *self.route_coverage.borrow() {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Sets the findings about routes and TrafficPolicies. A change is reported soon.
+    pub(crate) fn set_route_findings(&self, findings: Vec<ConfigFinding>) {
+        if watch_ext::send_if_changed(&self.route_findings, findings) {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Sets the findings about AccessPolicies. A change is reported soon.
+    pub(crate) fn set_access_findings(&self, findings: Vec<ConfigFinding>) {
+        if watch_ext::send_if_changed(&self.access_findings, findings) {
             self.urgent_changes.send_modify(|count| *count += 1);
         }
     }
@@ -186,6 +205,8 @@ fn name_pods(failures: &mut [CallFailure], index: &ClusterIndex) {
 /// The inputs of the cluster health summary that the agent sends to a federation server.
 #[derive(Debug, Clone)]
 pub struct SummarySources {
+    /// Whether the rules and settings of routes and policies may leave the cluster.
+    pub sharing: ConfigSharing,
     /// The connection stats that the proxies reported.
     pub connection_stats: ProxyStatsCollector,
     /// The connected proxies.
@@ -213,6 +234,8 @@ impl SummarySources {
         let now = now_ms();
         let proxies = self.proxies.borrow().clone();
         let unread = if is_leader { self.sync_state.borrow().unread() } else { Vec::new() };
+        let findings = [&self.connection_stats.route_findings, &self.connection_stats.access_findings];
+        let findings = findings.iter().filter(|_| is_leader).flat_map(|all| all.borrow().clone()).collect();
         let mut unknown = self.dns.unknown_services.report(now);
         // Do not report lookups of services that are imported: the import may have appeared since the query, and a headless
         // import without endpoints has no DNS name.
@@ -225,7 +248,10 @@ impl SummarySources {
         let pod_ranges = index.pod_ranges(&self.network);
         let undeclared_http =
             self.connection_stats.undeclared_http().report(&index, is_undeclared_import, now);
-        let routing_objects = if is_leader { index.routing.summaries() } else { Vec::new() };
+        let mut routing_objects = if is_leader { index.routing.summaries() } else { Vec::new() };
+        if self.sharing == ConfigSharing::NamesOnly {
+            routing_objects.iter_mut().for_each(|object| object.summary.clear());
+        }
         drop(index);
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();
@@ -235,6 +261,7 @@ impl SummarySources {
             SummaryExtras {
                 clock: clock::now(),
                 unread,
+                findings: config_findings::for_summary(findings, self.sharing),
                 unknown,
                 pod_ranges,
                 sidecar_faults,

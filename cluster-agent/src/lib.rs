@@ -7,6 +7,7 @@
 
 mod app;
 pub mod args;
+mod config_findings;
 pub mod connection_stats;
 pub mod dns;
 mod foreign_bundles;

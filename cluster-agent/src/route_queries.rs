@@ -6,6 +6,7 @@ mod absence;
 mod access;
 mod error;
 mod explain;
+mod list;
 mod outage;
 mod pod_names;
 mod rollout;
@@ -13,6 +14,7 @@ mod shares;
 mod simulate;
 
 pub use absence::ObjectSource;
+pub use list::ListSources;
 
 use crate::proxy_api::registry::ProxyRegistry;
 use sealane_agent_model::index::ClusterIndex;
@@ -35,6 +37,8 @@ const MAX_ANSWER_BYTES: usize = 1024 * 1024;
 pub struct RouteQuerySources {
     /// This cluster.
     pub cluster: ClusterName,
+    /// What the lists of routes and policies are made from.
+    pub lists: ListSources,
     /// The proxies' shared configuration.
     pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The index of the cluster's objects.
@@ -53,6 +57,11 @@ impl RouteQuerySources {
         let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
         let (cluster, config, tables) = (&self.cluster, &*config, &*config.routes);
         let answer = match query {
+            RouteQuery::List { category, filter } => RouteAnswer::List(
+                self.lists
+                    .list(cluster, category, &filter)
+                    .ok_or("the agent has not read its cluster yet")?,
+            ),
             RouteQuery::Rollout { objects, revision } => {
                 let mut proxies = proxies.with_routes();
                 // Pods in manifests rarely state their readiness.

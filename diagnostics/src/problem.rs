@@ -6,6 +6,7 @@ mod applications;
 mod calls;
 mod certificates;
 mod clusters;
+mod config;
 mod context;
 mod detect;
 mod exports;
@@ -26,6 +27,7 @@ mod undeclared_http;
 mod unexplained_calls;
 
 pub use calls::ONGOING_FAILURE_WINDOW_MS;
+pub use config::confirm_finding;
 pub use context::is_unheard;
 pub use detect::find;
 pub use exports::misspelling;
@@ -268,12 +270,6 @@ codes! {
     NoRouteMatches = "no-route-matches",
     /// Proxies refuse malformed requests, or a service has begun to answer nearly all requests with a client error.
     ClientErrors = "client-errors",
-    /// Requests fail because of an invalid route.
-    RouteFailsRequests = "route-fails-requests",
-    /// A TrafficPolicy injects a fault.
-    FaultInjected = "fault-injected",
-    /// An access rule cannot be checked.
-    AccessCheckUnavailable = "access-check-unavailable",
     /// A service has no ready endpoint anywhere.
     NoEndpoints = "no-endpoints",
     /// Clusters export a service differently.
@@ -282,6 +278,14 @@ codes! {
     ExportRefused = "export-refused",
     /// The agent cannot use a manifest or an object.
     ManifestInvalid = "manifest-invalid",
+    /// A route has a backend or a filter that fails its requests.
+    RouteFailsRequests = "route-fails-requests",
+    /// A TrafficPolicy injects errors or delays.
+    FaultInjected = "fault-injected",
+    /// The token keys or the authorizer of an AccessPolicy are unavailable.
+    AccessCheckUnavailable = "access-check-unavailable",
+    /// A route, a policy or one of their settings has no effect, or refers to nothing.
+    ConfigIneffective = "config-ineffective",
     /// Clients request a service whose namespace does not exist in their cluster.
     NamespaceMissing = "namespace-missing",
     /// Clients request a service that their cluster may not import.

@@ -10,6 +10,7 @@ mod auth;
 mod backup;
 mod callers;
 mod cluster;
+mod config_objects;
 mod etag;
 mod events;
 mod explain;
@@ -77,6 +78,8 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/services/{namespace}/{name}/endpoints", get(service::endpoints))
         .route("/explain/{namespace}/{name}", get(explain::explain).post(explain_request::explain_request))
         .route("/rollout", post(rollout::rollout))
+        .route("/routes", get(config_objects::routes))
+        .route("/policies", get(config_objects::policies))
         .route("/history", get(history::history))
         .route("/what-if", get(what_if::down).post(what_if::suppose))
         .route("/traffic", get(traffic::traffic))

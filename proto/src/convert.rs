@@ -10,6 +10,7 @@ mod catalog;
 mod command;
 mod endpoint;
 pub mod field;
+mod findings;
 mod foreign;
 mod record;
 mod reply;

@@ -54,7 +54,7 @@ fn parent(parent: &ParentRef) -> String {
 fn rule(rule: &Rule<BackendRef>, kind: ObjectKind) -> String {
     let name = rule.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
     let traffic = match kind.is_http() {
-        true => join(rule.matches.iter().map(request_match), " or "),
+        true => join(rule.matches.iter().map(describe_match), " or "),
         false => labelled("server name", &rule.server_names).unwrap_or_else(|| "all connections".to_owned()),
     };
     let weighted = |weighted: &WeightedBackend<BackendRef>| {
@@ -82,7 +82,9 @@ fn rule(rule: &Rule<BackendRef>, kind: ObjectKind) -> String {
     format!("rules[{}]{name}: {traffic} -> {}", rule.index, actions.join("; "))
 }
 
-fn request_match(conditions: &RequestMatch) -> String {
+/// The conditions of one match, such as `GET and prefix /api`.
+#[must_use]
+pub fn describe_match(conditions: &RequestMatch) -> String {
     let value = |value: &ValueMatch| match value {
         ValueMatch::Exact(text) => text.clone(),
         ValueMatch::Regex(pattern) => format!("regex {}", pattern.as_str()),

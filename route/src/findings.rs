@@ -8,6 +8,7 @@ mod shadowing;
 
 pub use policy::policy_findings;
 pub use rules::route_findings;
+pub use shadowing::shadowing_rules;
 
 use crate::object::RoutingObject;
 use crate::validation::SpecError;

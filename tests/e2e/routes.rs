@@ -1,5 +1,7 @@
 //! Tests routes and TrafficPolicies from the manifest to the caller. `gateway_ports/canary.rs` tests callers without a sidecar.
 
+mod findings;
+
 use anyhow::{Result, ensure};
 use sealane_demo::harness::canary;
 use sealane_demo::harness::{
@@ -23,7 +25,7 @@ async fn start(lab: &LocalLab) -> Result<(LocalFederation, LabCluster, LabCluste
 #[test]
 fn a_canary_travels_to_an_open_connection_in_another_cluster() {
     in_lab(async |lab| {
-        let (_federation, east, mut west, address) = start(lab).await?;
+        let (federation, east, mut west, address) = start(lab).await?;
         export_versions(lab, &mut west).await?;
         let mut meter = open_meter(address).await?;
         for percent in [0, 10, 50, 100] {
@@ -43,7 +45,8 @@ fn a_canary_travels_to_an_open_connection_in_another_cluster() {
             wait_for_status(&west, condition).await?;
         }
         west.remove("route")?;
-        meter.wait_for_share("west/cart-v2", 0).await.map(drop)
+        meter.wait_for_share("west/cart-v2", 0).await?;
+        findings::check(lab, &federation, &west, address).await
     });
 }
 

@@ -483,6 +483,50 @@ groups:
           description: >-
             What they describe is missing, or stays as it was. `sealane status` names them, and the next step.
           runbook_url: docs/troubleshoot/problems.md#manifest-invalid
+      - alert: SealaneRouteFailsRequests
+        expr: >-
+          max(sealane_federation_problems{code="route-fails-requests"}) > 0
+        for: 5m
+        labels: {severity: warning, code: route-fails-requests}
+        annotations:
+          summary: >-
+            {{ $value }} backends or filters of routes cannot be used
+          description: >-
+            Their share of the requests gets 500. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#route-fails-requests
+      - alert: SealaneFaultInjected
+        expr: >-
+          max(sealane_federation_problems{code="fault-injected"}) > 0
+        for: 1h
+        labels: {severity: warning, code: fault-injected}
+        annotations:
+          summary: >-
+            {{ $value }} injected faults are still active
+          description: >-
+            TrafficPolicies fail or delay requests on purpose. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#fault-injected
+      - alert: SealaneAccessCheckUnavailable
+        expr: >-
+          max(sealane_federation_problems{code="access-check-unavailable"}) > 0
+        for: 5m
+        labels: {severity: warning, code: access-check-unavailable}
+        annotations:
+          summary: >-
+            {{ $value }} token issuers or authorizers are unavailable
+          description: >-
+            Requests that need them are refused, or will be. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#access-check-unavailable
+      - alert: SealaneConfigIneffective
+        expr: >-
+          max(sealane_federation_problems{code="config-ineffective", severity!="notice"}) > 0
+        for: 5m
+        labels: {severity: warning, code: config-ineffective}
+        annotations:
+          summary: >-
+            {{ $value }} routes, policies or settings have no effect
+          description: >-
+            They are shadowed, conflict, or refer to nothing. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#config-ineffective
       - alert: SealaneNamespaceMissing
         expr: >-
           max(sealane_federation_problems{code="namespace-missing"}) > 0

@@ -63,11 +63,12 @@ impl ProblemReport {
 type ProblemGroupKey<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
 
 /// The key for grouping similar problems in the output. `None` for problems that are always listed individually: those about
-/// servers and clusters, which are few, and manifest errors, which all differ.
+/// servers and clusters, which are few, and configuration errors, which all differ.
 fn group_key(problem: &Problem) -> Option<ProblemGroupKey<'_>> {
     let subject = &problem.subject;
     let is_one_of_many = matches!(subject.kind.as_str(), "service" | "pod");
-    (is_one_of_many && problem.code != Code::ManifestInvalid.as_str()).then_some((
+    let individual = [Code::ManifestInvalid, Code::ConfigIneffective, Code::RouteFailsRequests];
+    (is_one_of_many && !individual.map(Code::as_str).contains(&problem.code.as_str())).then_some((
         problem.severity,
         problem.code.as_str(),
         subject.kind.as_str(),

@@ -6,7 +6,7 @@ use crate::proxy_config::SharedProxyConfig;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_route::access::{AccessPolicy, Authorizer};
 
-const AUTHORIZER_READY: &str = "AuthorizerReady";
+pub(crate) const AUTHORIZER_READY: &str = "AuthorizerReady";
 
 /// Why an authorizer cannot be asked.
 #[derive(Debug, Clone, Copy, thiserror::Error)]

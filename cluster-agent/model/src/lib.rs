@@ -3,6 +3,7 @@
 //!
 //! It has no async code and no network I/O. Only `view`, `ip_allocator` and `mesh::announced` use files.
 
+pub mod access_findings;
 pub mod authorizer_status;
 pub mod catalog;
 mod condition;

@@ -173,6 +173,7 @@ impl SourceSyncState {
         kinds
             .chain(objects)
             .map(|(subject, why)| InvalidObjectReport {
+                is_superseded: false,
                 subject: truncate_text(&subject),
                 why: truncate_text(&why),
             })

@@ -14,25 +14,28 @@ use crate::uplink::{
 use sealane_agent_identity::enroll::certificate_status::CertificateStanding;
 use sealane_agent_identity::removal::RemovalSignal;
 use sealane_agent_identity::root_rotation::reconciler::{PublishedRoots, RootReport};
+use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_k8s::leader_election::LeaseStatus;
 use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::config_journal::ConfigJournal;
 use sealane_agent_model::foreign::ForeignConfig;
 use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
 use sealane_agent_model::gateway_state::GatewayLiveness;
+use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::lanes::{LaneTracker, LaneVerdicts};
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::RouteStatuses;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_sink::SinkStatus;
 use sealane_agent_sink::kubernetes::foreign_status::ForeignStatuses;
+use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -173,6 +176,24 @@ impl AgentChannels {
             refused: self.catalog_stream.refused(),
             access: self.access.subscribe(),
             key_errors: self.key_errors.subscribe(),
+        }
+    }
+
+    /// What the conditions of AccessPolicies depend on.
+    pub(super) fn policy_status_inputs(
+        &self,
+        index: &Arc<RwLock<ClusterIndex>>,
+        leadership: &Leadership,
+    ) -> PolicyStatusInputs {
+        PolicyStatusInputs {
+            index: index.clone(),
+            catalog: self.catalog.subscribe(),
+            pod_changes: self.subscriptions.pod_changes(),
+            config: self.common.subscribe(),
+            proxies: self.proxies.subscribe(),
+            others: self.other_replica_proxies.subscribe(),
+            key_sets: self.key_sets.statuses.subscribe(),
+            leadership: leadership.clone(),
         }
     }
 }

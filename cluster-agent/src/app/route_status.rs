@@ -1,11 +1,13 @@
 //! Joins the compiled routes with what the proxies and the servers support, for the sinks and for `sealane status`.
 
 use super::channels::AgentChannels;
+use crate::config_findings::watch_access_policies;
 use crate::connection_stats::ProxyStatsCollector;
 use crate::uplink::CatalogStreamState;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::{ProxyNames, RouteStatuses, RouteSupport};
 use sealane_agent_model::view::CachedView;
+use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
@@ -81,6 +83,7 @@ impl RouteStatusBuilder {
             return;
         }
         let statuses = RouteStatuses { tables, support };
+        self.summaries.set_route_findings(statuses.findings());
         self.problems.route_problems(statuses.problems());
         self.summaries.set_route_coverage(statuses.coverage());
         self.statuses.send_replace(Some(statuses));
@@ -110,4 +113,16 @@ impl RouteStatusBuilder {
                 .collect(),
         }
     }
+}
+
+/// Keeps the findings about AccessPolicies in the summaries up to date.
+pub(super) async fn report_access_findings(
+    inputs: PolicyStatusInputs,
+    summaries: ProxyStatsCollector,
+    stop: CancellationToken,
+) {
+    stop.run_until_cancelled(watch_access_policies(inputs, |findings| {
+        summaries.set_access_findings(findings)
+    }))
+    .await;
 }

@@ -2,6 +2,7 @@
 
 use super::StatsWindow;
 use prost::Message;
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
@@ -20,6 +21,7 @@ const RESERVED_BYTES: usize = 1_500;
 const MAX_UNHEALTHY_PROXIES_BYTES: usize = 16 * 1024;
 const MAX_FAILURES_BYTES: usize = 20 * 1024;
 const MAX_UNREAD_BYTES: usize = 8 * 1024;
+const MAX_FINDINGS_BYTES: usize = 12 * 1024;
 const MAX_UNKNOWN_BYTES: usize = 4 * 1024;
 const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
 const MAX_UNDECLARED_HTTP_BYTES: usize = 3 * 1024;
@@ -42,6 +44,8 @@ pub struct SummaryExtras {
     pub clock: Millis,
     /// The source objects that the agent cannot use.
     pub unread: Vec<InvalidObjectReport>,
+    /// The findings about routes and policies, the most important first.
+    pub findings: Vec<ConfigFinding>,
     /// Queried DNS names that do not exist.
     pub unknown: Vec<UnknownServiceLookup>,
     /// The cluster's pod CIDRs, sorted.
@@ -66,6 +70,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let SummaryExtras {
         clock,
         unread: invalid_objects,
+        findings,
         unknown: mut unknown_services,
         mut pod_ranges,
         sidecar_faults,
@@ -101,6 +106,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
     let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);
+    let (config_findings, more_config_findings) = take_findings(&mut left, findings);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_FOREIGN_BYTES);
     let (foreign, more_foreign) = take_within_budget(&mut left, budget, foreign);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_ROUTE_COVERAGE_BYTES);
@@ -120,6 +126,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         failures,
         traffic,
         invalid_objects,
+        config_findings,
+        more_config_findings,
         unknown_services,
         pod_ranges,
         sidecar_faults,
@@ -131,6 +139,14 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         agent_errors,
         foreign,
     }
+}
+
+/// The findings that fit, and the number of the others that are certain to be problems.
+fn take_findings(left: &mut usize, all: Vec<ConfigFinding>) -> (Vec<ConfigFinding>, u32) {
+    let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_FINDINGS_BYTES);
+    let (listed, mut rest) = take_within_budget(left, budget, all);
+    rest.retain(|finding| !finding.kind.needs_confirmation() && finding.kind != FindingKind::Unused);
+    (listed, u32::try_from(rest.len()).unwrap_or(u32::MAX))
 }
 
 /// Keeps the traffic stats of the busiest (service, cluster) pairs that fit the byte budget. Sums all others into two

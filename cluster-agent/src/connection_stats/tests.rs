@@ -174,7 +174,14 @@ fn summary_prioritizes_problems_and_totals_the_rest() {
     let well = |n: u64| ProxyStatus { role: role(n), ..proxy(&format!("shop/well-{n}"), 1, 1) };
     let all = (0..1_000).map(|n| (n, if n < 500 { broken(n) } else { well(n) })).collect();
     window.sync_proxies(&all, |_| false, 0);
-    let unread = vec![InvalidObjectReport { subject: "web.yaml".to_owned(), why: truncate_text(&long) }; 300];
+    let unread = vec![
+        InvalidObjectReport {
+            is_superseded: false,
+            subject: "web.yaml".to_owned(),
+            why: truncate_text(&long)
+        };
+        300
+    ];
     let unknown =
         (0..300).map(|n| UnknownServiceLookup { service: service(&format!("u{n}")), count: n, last_ms: 0 });
     let range = |n: u8| format!("fd00:1234:5678:9abc:def0:1234:{n:x}:0/112").parse::<Cidr>().unwrap();

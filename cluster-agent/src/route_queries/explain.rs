@@ -30,10 +30,7 @@ pub(super) fn shares(model: TrafficModel<'_>, service: &str) -> Result<RouteAnsw
         for port in
             model.tables.routing_for(&parent, caller).into_iter().flat_map(|routing| routing.ports.values())
         {
-            routes.extend(
-                port.rules.iter()
-                    .map(|rule| format!("{} {}", port.kind.as_str(), rule.route)),
-            );
+            routes.extend(port.rules.iter().map(|rule| format!("{} {}", port.kind.as_str(), rule.route)));
         }
     }
     let policy = model

@@ -268,6 +268,7 @@ impl UplinkFixture {
             removal: self.removal.clone(),
             catalog_stream: watch::Sender::default().subscribe(),
             summaries: SummarySources {
+                sharing: Default::default(),
                 connection_stats: self.connection_stats.clone(),
                 proxies: ProxyRegistry::default().subscribe(),
                 sync_state: SourceStatusPublisher::default().sync_state(),

@@ -8,6 +8,7 @@ pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
 use super::dependencies::ConnectionDependency;
+use super::findings::ConfigFinding;
 use super::foreign::ForeignReport;
 use super::requests::RequestSummary;
 use super::route_coverage::RouteCoverage;
@@ -69,6 +70,10 @@ pub struct ClusterHealthSummary {
     pub traffic: Vec<TrafficStats>,
     /// Manifests and objects that the agent cannot use.
     pub invalid_objects: Vec<InvalidObjectReport>,
+    /// The findings about routes and policies, the most harmful first.
+    pub config_findings: Vec<ConfigFinding>,
+    /// The number of findings that did not fit.
+    pub more_config_findings: u32,
     /// Services that the cluster's clients request but that it does not import.
     pub unknown_services: Vec<UnknownServiceLookup>,
     /// The pod CIDRs in the cluster's own network. Empty if the agent does not know them.
@@ -301,6 +306,8 @@ pub struct TrafficStats {
 /// A manifest or object that the agent cannot use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidObjectReport {
+    /// Whether the findings of the summary replace this report, which is then only for older servers.
+    pub is_superseded: bool,
     /// Names the manifest or object that the agent cannot use.
     pub subject: String,
     /// Why the agent cannot use the object, and how to fix it.

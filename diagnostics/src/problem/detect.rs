@@ -9,7 +9,7 @@ use super::exports::ExportSurvey;
 use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem};
 use super::{
-    applications, certificates, clusters, exports, foreign, gateways, imports, manifests, networks,
+    applications, certificates, clusters, config, exports, foreign, gateways, imports, manifests, networks,
     refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
@@ -34,6 +34,7 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(applications::find(&context, &mut calls));
     let mut survey = ExportSurvey::of(&context);
     problems.extend(manifests::find(&context, &mut calls, &mut survey));
+    problems.extend(config::find(&context));
     problems.extend(exports::find(&context, &mut calls, survey));
     problems.extend(imports::find(&context, &mut calls));
     problems.extend(unexplained_calls::find(&context, &calls));

@@ -13,6 +13,7 @@ use sealane_core::diagnostics::error_prefix::{
     EXPORT_REFUSED_PREFIX, IMPORT_NOT_READY_PREFIX, MANIFEST_DIRECTORY_SUBJECT, MANIFEST_ERROR_PREFIX,
     TOKEN_KEYS_PREFIX,
 };
+use sealane_core::diagnostics::findings::FindingKind;
 use sealane_core::diagnostics::summary::{CallFailureReason, InvalidObjectReport};
 use sealane_core::name::ServiceKey;
 use sealane_core::state::Cluster;
@@ -70,12 +71,16 @@ fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<P
     })
 }
 
-/// One problem for all AccessPolicies whose keys an agent cannot fetch. They often share an issuer.
+/// One problem for all AccessPolicies whose keys an agent cannot fetch, unless its findings name them.
 fn token_keys(cluster: &Cluster, observation: &ClusterObservation) -> Option<Problem> {
     let name = &cluster.name;
     let first = observation.error.lines().find_map(|line| line.strip_prefix(TOKEN_KEYS_PREFIX))?;
+    let mut findings = observation.summary.iter().flat_map(|(summary, _)| &summary.config_findings);
+    if findings.any(|finding| finding.kind == FindingKind::KeysUnavailable) {
+        return None;
+    }
     Some(Problem {
-        code: Code::ManifestInvalid,
+        code: Code::AccessCheckUnavailable,
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
@@ -91,7 +96,7 @@ fn token_keys(cluster: &Cluster, observation: &ClusterObservation) -> Option<Pro
 fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservation) -> Vec<AgentConfigError> {
     let summary = observation.summary.as_ref().map(|(summary, _)| summary.invalid_objects.as_slice());
     let unread = summary.into_iter().flatten().filter(|unread| unread.subject != MANIFEST_DIRECTORY_SUBJECT);
-    let unread = unread.map(|unread| AgentConfigError {
+    let unread = unread.filter(|unread| !unread.is_superseded).map(|unread| AgentConfigError {
         code: Code::ManifestInvalid,
         service: service_in(context, &unread.subject),
         message: format!("cannot use {}: {}", quote_untrusted(&unread.subject), quote_untrusted(&unread.why)),
@@ -184,11 +189,10 @@ fn problem<'a>(
              If it may hold a deny, no other policy can allow them",
             "correct the policy; `sealane validate -f FILE` names the line".to_owned(),
         ),
+        // Only an agent that is too old for findings reports its routes here, and it does not say what proxies do.
         _ if message.contains("Route ") => (
-            "requests for an invalid backend or filter get 500. An invalid rule is dropped: its requests match \
-             another rule, or get 404",
-            "correct the route in the cluster that has it; `sealane validate -f FILE` names the line"
-                .to_owned(),
+            "the route does not apply as written",
+            "correct the route in the cluster that has it; its status conditions have the details".to_owned(),
         ),
         _ => (
             "the invalid part is ignored, or the last valid version stays in effect",

@@ -4,6 +4,7 @@ mod arbitrary;
 mod causes;
 mod chains;
 mod clusters;
+mod config;
 mod networks;
 mod requests;
 mod root_causes;

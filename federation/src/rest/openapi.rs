@@ -41,6 +41,8 @@ pub(super) struct ConsistentParam {
         service::services,
         service::service,
         service::endpoints,
+        super::config_objects::routes,
+        super::config_objects::policies,
         explain::explain,
         super::explain_request::explain_request,
         super::rollout::rollout,

@@ -215,6 +215,11 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
             .sum::<usize>()
         + summary.version.len()
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
+        + summary
+            .config_findings
+            .iter()
+            .map(|one| size_of_val(one) + NAME_OVERHEAD_BYTES + one.text_bytes())
+            .sum::<usize>()
         + summary.traffic.len() * (size_of::<TrafficStats>() + NAME_OVERHEAD_BYTES)
         + summary.unknown_services.len() * (size_of::<UnknownServiceLookup>() + NAME_OVERHEAD_BYTES)
         + size_of_val(summary.undeclared_http.as_slice())

@@ -52,8 +52,15 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         pieces.iter().flat_map(|piece| &piece.summary.undeclared_http).collect();
     let coverage = pieces.iter().flat_map(|piece| piece.summary.route_coverage.iter().flatten());
     let coverage: BTreeSet<_> = coverage.collect();
+    let findings: BTreeSet<_> = pieces.iter().flat_map(|piece| &piece.summary.config_findings).collect();
     let supports_routes = pieces.iter().all(|piece| piece.summary.route_coverage.is_some());
     let summary = ClusterHealthSummary {
+        config_findings: findings.into_iter().cloned().collect(),
+        more_config_findings: pieces
+            .iter()
+            .map(|piece| piece.summary.more_config_findings)
+            .max()
+            .unwrap_or(0),
         route_coverage: supports_routes.then(|| coverage.into_iter().cloned().collect()),
         requests: requests(&pieces),
         recent_requests: recent_requests(&pieces),
@@ -281,7 +288,11 @@ mod tests {
 
     #[test]
     fn replica_summaries_are_merged_without_double_counting() {
-        let unread = InvalidObjectReport { subject: "a.yaml".to_owned(), why: "is cut off".to_owned() };
+        let unread = InvalidObjectReport {
+            is_superseded: false,
+            subject: "a.yaml".to_owned(),
+            why: "is cut off".to_owned(),
+        };
         let ranges = |range: &str| vec![range.parse::<Cidr>().unwrap()];
         let older = ClusterHealthSummary {
             version: "0.1.0".to_owned(),

@@ -75,6 +75,8 @@ impl Wire for ClusterHealthSummary {
             failures: to_list(&self.failures),
             traffic: to_list(&self.traffic),
             unread: to_list(&self.invalid_objects),
+            config_findings: to_list(&self.config_findings),
+            more_config_findings: self.more_config_findings,
             unknown: to_list(&self.unknown_services),
             pod_ranges: texts(&self.pod_ranges),
             sidecar_faults: to_list(&self.sidecar_faults),
@@ -110,6 +112,7 @@ impl Wire for ClusterHealthSummary {
         check_max_len(&m.failures, MAX_LIST_ENTRIES, "failures")?;
         check_max_len(&m.traffic, MAX_LIST_ENTRIES, "traffic")?;
         check_max_len(&m.unread, MAX_LIST_ENTRIES, "unread")?;
+        check_max_len(&m.config_findings, MAX_LIST_ENTRIES, "config_findings")?;
         check_max_len(&m.unknown, MAX_LIST_ENTRIES, "unknown")?;
         check_max_len(&m.pod_ranges, MAX_LIST_ENTRIES, "pod_ranges")?;
         check_max_len(&m.sidecar_faults, MAX_LIST_ENTRIES, "sidecar_faults")?;
@@ -123,6 +126,8 @@ impl Wire for ClusterHealthSummary {
             failures: list(m.failures, "failures")?,
             traffic: list(m.traffic, "traffic")?,
             invalid_objects: list(m.unread, "unread")?,
+            config_findings: list(m.config_findings, "config_findings")?,
+            more_config_findings: m.more_config_findings,
             unknown_services: list(m.unknown, "unknown")?,
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
             sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
@@ -367,11 +372,15 @@ impl Wire for InvalidObjectReport {
     type Message = wire::Unread;
 
     fn to_wire(&self) -> wire::Unread {
-        wire::Unread { subject: self.subject.clone(), why: self.why.clone() }
+        wire::Unread { superseded: self.is_superseded, subject: self.subject.clone(), why: self.why.clone() }
     }
 
     fn from_wire(m: wire::Unread) -> Result<Self, InvalidMessage> {
-        Ok(InvalidObjectReport { subject: text(m.subject, "subject")?, why: text(m.why, "why")? })
+        Ok(InvalidObjectReport {
+            is_superseded: m.superseded,
+            subject: text(m.subject, "subject")?,
+            why: text(m.why, "why")?,
+        })
     }
 }
 
@@ -480,7 +489,7 @@ mod tests {
     }
 
     fn unread(length: usize) -> InvalidObjectReport {
-        InvalidObjectReport { subject: "web.yaml".to_owned(), why: "x".repeat(length) }
+        InvalidObjectReport { is_superseded: false, subject: "web.yaml".to_owned(), why: "x".repeat(length) }
     }
 
     #[test]

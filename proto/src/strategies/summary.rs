@@ -6,6 +6,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use sealane_core::diagnostics::dependencies::ConnectionDependency;
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
 use sealane_core::diagnostics::requests::{
     EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, RequestCounts, RequestEdge,
@@ -118,7 +119,11 @@ fn traffic() -> impl Strategy<Value = TrafficStats> {
 }
 
 fn unread() -> impl Strategy<Value = InvalidObjectReport> {
-    (text(), text()).prop_map(|(subject, why)| InvalidObjectReport { subject, why })
+    (any::<bool>(), text(), text()).prop_map(|(is_superseded, subject, why)| InvalidObjectReport {
+        is_superseded,
+        subject,
+        why,
+    })
 }
 
 fn unknown() -> impl Strategy<Value = UnknownServiceLookup> {
@@ -160,6 +165,23 @@ fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
 fn undeclared_http() -> impl Strategy<Value = UndeclaredHttpPort> {
     (service(), 1..=u16::MAX, any::<(bool, bool)>())
         .prop_map(|(service, port, (http2, local))| UndeclaredHttpPort { service, port, http2, local })
+}
+
+fn config_finding() -> impl Strategy<Value = ConfigFinding> {
+    let kind = select(vec![FindingKind::Shadowed, FindingKind::UnknownCluster, FindingKind::Other]);
+    let texts = (text(), text(), text(), text(), text());
+    (kind, texts, option::of(service()), option::of(label())).prop_map(
+        |(kind, (object, field, cause, effect, name), service, owner)| ConfigFinding {
+            kind,
+            object,
+            field,
+            cause,
+            effect,
+            name,
+            service,
+            owner,
+        },
+    )
 }
 
 fn route_coverage() -> impl Strategy<Value = RouteCoverage> {
@@ -248,7 +270,13 @@ fn range() -> impl Strategy<Value = Cidr> {
 
 /// An agent's summary of its cluster.
 pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
-    let lists = (vec(failure(), 0..3), vec(traffic(), 0..3), vec(unread(), 0..3), vec(unknown(), 0..3));
+    let lists = (
+        vec(failure(), 0..3),
+        vec(traffic(), 0..3),
+        vec(unread(), 0..3),
+        vec(unknown(), 0..3),
+        vec(config_finding(), 0..3),
+    );
     let proxies = (vec(proxy(), 0..3), any::<u32>());
     (
         millis(),
@@ -266,7 +294,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 now,
                 version,
                 (proxies, more_proxies),
-                (failures, traffic, invalid_objects, unknown_services),
+                (failures, traffic, invalid_objects, unknown_services, config_findings),
                 pod_ranges,
                 sidecar_faults,
                 undeclared_http,
@@ -286,6 +314,8 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 failures,
                 traffic,
                 invalid_objects,
+                config_findings,
+                more_config_findings: more_proxies / 3,
                 unknown_services,
                 pod_ranges,
                 sidecar_faults,

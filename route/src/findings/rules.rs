@@ -1,6 +1,6 @@
 //! The findings about the rules of a table.
 
-use super::shadowing::winners;
+use super::shadowing::shadowing_rules;
 use crate::describe::percent;
 use crate::kind::ObjectKind;
 use crate::object::{ObjectKey, RoutingObject};
@@ -20,7 +20,7 @@ struct CompiledRule<'a> {
 pub fn route_findings(routing: &Routing, objects: &[&RoutingObject]) -> Vec<ConfigFinding> {
     let mut routes: BTreeMap<_, BTreeMap<usize, CompiledRule<'_>>> = BTreeMap::new();
     for port in routing.ports.values() {
-        for (rule, winner) in port.rules.iter().zip(winners(port)) {
+        for (rule, winner) in port.rules.iter().zip(shadowing_rules(port)) {
             let winner = winner.map(|position| &port.rules[position]);
             let rules = routes.entry((port.kind, rule.route.as_str())).or_default();
             let compiled = rules.entry(rule.index).or_insert(CompiledRule { rule, winner });

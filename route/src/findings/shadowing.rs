@@ -9,7 +9,8 @@ use crate::table::PortRoutes;
 use std::collections::BTreeMap;
 
 /// For each rule, the position of a rule that takes its traffic; `None` if the rule gets some.
-pub(super) fn winners(routes: &PortRoutes) -> Vec<Option<usize>> {
+#[must_use]
+pub fn shadowing_rules(routes: &PortRoutes) -> Vec<Option<usize>> {
     let mut takers = vec![Vec::new(); routes.rules.len()];
     let mut first_with_key = BTreeMap::new();
     let mut wildcards: Vec<WildcardMatch<'_>> = Vec::new();

@@ -1,7 +1,7 @@
 //! One version of a route or a policy, and the difference between two.
 
 use crate::index::policy::PodSelector;
-use crate::index::{ClusterIndex, IndexedObjectKey};
+use crate::index::{ClusterIndex, IndexedObjectKey, PolicyKey};
 use sealane_core::name::ServiceKey;
 use sealane_proto::MAX_CHANGED_SERVICES;
 use sealane_proto::federation::v1::{ConfigAction, ConfigChange};
@@ -109,11 +109,9 @@ impl ObjectVersion {
         let spec = self.spec();
         if self.kind == ACCESS_POLICY_KIND {
             let selector = PodSelector::deserialize(&spec["podSelector"]).unwrap_or_default();
-            return index
-                .services_selected_by(&self.namespace, &selector)
-                .take(MAX_CHANGED_SERVICES)
-                .cloned()
-                .collect();
+            let Ok(namespace) = self.namespace.parse() else { return Vec::new() };
+            let key = PolicyKey { namespace, name: self.name.clone() };
+            return index.services_matching(&key, &selector).into_iter().take(MAX_CHANGED_SERVICES).collect();
         }
         let parents = items(&spec["parentRefs"]).filter(|parent| is_mesh_parent(parent));
         parents.chain([&spec["targetRef"]]).filter_map(|parent| self.resolve(parent)).collect()

@@ -54,6 +54,8 @@ fn describe_found(found: &str) -> String {
     }
     match found {
         "map" => "an object".to_owned(),
+        "string" => "text".to_owned(),
+        "integer" | "floating point" => "a number".to_owned(),
         "sequence" => "a list".to_owned(),
         "null" | "unit value" | "Option value" => "empty".to_owned(),
         _ => value("boolean ").unwrap_or_else(|| found.to_owned()),

@@ -10,6 +10,7 @@ mod invalid;
 mod key_source;
 mod raw;
 mod rule;
+mod scope;
 mod selector;
 mod service_ports;
 mod subject;
@@ -267,23 +268,6 @@ impl ClusterIndex {
         self.affected_by_policy(key)
     }
 
-    /// The services with an endpoint that a policy in `namespace` selects with `selector`.
-    pub(crate) fn services_selected_by<'a>(
-        &'a self,
-        namespace: &'a str,
-        selector: &'a PodSelector,
-    ) -> impl Iterator<Item = &'a ServiceKey> {
-        let has_selected_pod = move |service: &ServiceKey| {
-            let endpoints = self.slices_of(service).flat_map(|(_, slice)| slice.endpoints.iter());
-            let mut pods = endpoints.filter_map(|endpoint| self.pod_of(&service.namespace, endpoint));
-            pods.any(|(_, pod)| selector.selects(&pod.labels))
-        };
-        self.services
-            .keys()
-            .filter(move |service| self.is_system(namespace) || service.namespace.as_str() == namespace)
-            .filter(move |service| selector.is_empty() || has_selected_pod(service))
-    }
-
     /// The services whose endpoints a policy may affect. A full scan is fine, because policies rarely change.
     fn affected_by_policy(&self, policy: &PolicyKey) -> AffectedKeys {
         let is_of_cluster = self.is_system(policy.namespace.as_str());
@@ -296,5 +280,7 @@ impl ClusterIndex {
     }
 }
 
+#[cfg(test)]
+mod findings_tests;
 #[cfg(test)]
 mod tests;

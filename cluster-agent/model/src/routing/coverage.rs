@@ -14,7 +14,7 @@ pub const ENFORCED_CONDITION: &str = "sealane.dev/Enforced";
 /// The type of the condition that says which callers of other clusters a travelling object misses.
 pub(super) const IMPORTERS_CONDITION: &str = "sealane.dev/EnforcedInImporters";
 /// The type of the condition that says which pods a rate limit protects.
-const RATE_LIMITED_CONDITION: &str = "sealane.dev/RateLimited";
+pub(super) const RATE_LIMITED_CONDITION: &str = "sealane.dev/RateLimited";
 
 pub(super) fn importers_condition(coverage: &ImporterCoverage) -> RouteCondition {
     let reason = match coverage.worst {

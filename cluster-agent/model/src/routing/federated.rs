@@ -34,7 +34,7 @@ pub struct ObjectsTooLarge {
 impl ObjectsTooLarge {
     pub(super) fn message(self, service: &ServiceKey) -> String {
         format!(
-            "the objects for {service} have {} bytes, and at most {MAX_FEDERATED_BYTES} can travel",
+            "the objects for {service} have {} bytes, and at most {MAX_FEDERATED_BYTES} can be federation-wide",
             self.bytes
         )
     }
@@ -194,8 +194,7 @@ fn federated(reason: RouteReason, message: String) -> RouteCondition {
 
 /// The condition of an object that asks to travel, but whose parent is not an import of its own namespace.
 pub(super) fn wrong_parent_condition() -> RouteCondition {
-    let message =
-        "Holds only in this cluster: to travel, its parent must be a ServiceImport in its own namespace";
+    let message = "Holds only in this cluster: to be federation-wide, its parent must be a ServiceImport in its own namespace";
     federated(RouteReason::UnsupportedParent, message.to_owned())
 }
 
@@ -220,7 +219,7 @@ pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> Route
     }
     match export.status.as_ref().filter(|status| status.routing_owner.is_some()) {
         Some(_) => {
-            federated(RouteReason::Federated, format!("Travels to the clusters that import {service}"))
+            federated(RouteReason::Federated, format!("Is sent to the clusters that import {service}"))
         }
         None => local(RouteReason::Pending, "the servers have not stored it".to_owned()),
     }
@@ -230,9 +229,9 @@ pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> Route
 pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Option<RouteCondition> {
     let export = inputs.exports.get(&parent.service)?;
     let routes = inputs.objects.of_parent(parent).filter(|object| travels_with(object, parent));
-    let backends: BTreeSet<&Target> = routes.flat_map(own_backends).collect();
+    let mut backends = routes.flat_map(own_backends);
     let importers = &export.status.as_ref()?.importers;
-    backends.into_iter().find_map(|backend| {
+    backends.find_map(|backend| {
         let status = inputs.exports.get(&backend.service).and_then(|export| export.status.as_ref());
         let is_shared = backend.kind == TargetKind::Import
             && inputs

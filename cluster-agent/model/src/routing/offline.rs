@@ -1,21 +1,32 @@
-//! Finds the routes and TrafficPolicies that an agent refuses whatever else its cluster has, for `sealane validate`.
+//! Finds what an agent reports about routes and TrafficPolicies whatever else its cluster has, for `sealane validate`.
 //!
 //! It runs the agent's compiler under the most favourable assumptions: all parents and backends exist, all ports are HTTP,
 //! and references that name a port in different ways mean different ports.
 
 use super::federated::{ReceivedObjects, travels_with};
 use crate::index::{IndexedRoute, RoutingObjects};
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::model::service::{Port, Protocol};
 use sealane_route::compile::compile;
+use sealane_route::findings::{policy_findings, route_findings};
 use sealane_route::limits::MAX_REGEXES_PER_PORT;
 use sealane_route::object::{ObjectKey, RoutingObject, Target};
 use sealane_route::table::Backend;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Why objects that are applied together exceed a limit or conflict. An object replaces an earlier one with its key.
+/// The result of [`check_offline`].
+#[derive(Debug, Default)]
+pub struct OfflineReport {
+    /// Why objects exceed a limit or conflict.
+    pub refusals: BTreeMap<ObjectKey, String>,
+    /// The findings about the accepted objects.
+    pub findings: BTreeSet<ConfigFinding>,
+}
+
+/// Checks objects that are applied together. An object replaces an earlier one with its key.
 /// Objects that are invalid by themselves are left out.
-pub fn offline_refusals(objects: impl IntoIterator<Item = RoutingObject>) -> BTreeMap<ObjectKey, String> {
+pub fn check_offline(objects: impl IntoIterator<Item = RoutingObject>) -> OfflineReport {
     let (mut all, mut ports) = (RoutingObjects::default(), BTreeMap::<Target, BTreeMap<_, u16>>::new());
     for mut object in objects {
         for parent in &mut object.parents {
@@ -28,7 +39,7 @@ pub fn offline_refusals(objects: impl IntoIterator<Item = RoutingObject>) -> BTr
         let route = object.content.is_ok().then(|| IndexedRoute { object: Arc::new(object), stored: None });
         all.set_route(&key, route, &BTreeMap::new());
     }
-    let mut refusals = BTreeMap::new();
+    let mut report = OfflineReport::default();
     for parent in ports.keys() {
         let reason = federation_refusal(&all, parent);
         // Consumer routes have a table for each namespace.
@@ -36,21 +47,25 @@ pub fn offline_refusals(objects: impl IntoIterator<Item = RoutingObject>) -> BTr
         for object in all.of_parent(parent) {
             tables.entry(&object.meta.key.namespace).or_default().push(object);
             if let Some(reason) = reason.as_ref().filter(|_| travels_with(object, parent)) {
-                refusals.insert(object.meta.key.clone(), reason.clone());
+                report.refusals.insert(object.meta.key.clone(), reason.clone());
             }
         }
-        refusals.extend(tables.into_values().flat_map(|objects| compile_refusals(parent, objects)));
+        tables.values().for_each(|objects| check_table(parent, objects, &mut report));
     }
-    refusals
+    // Other files and clusters may have these names.
+    report
+        .findings
+        .retain(|finding| !finding.kind.needs_confirmation() && finding.kind != FindingKind::UnknownRule);
+    report
 }
 
-fn compile_refusals(parent: &Target, objects: Vec<&RoutingObject>) -> Vec<(ObjectKey, String)> {
+fn check_table(parent: &Target, objects: &[&RoutingObject], report: &mut OfflineReport) {
     let numbers: BTreeSet<u16> =
         objects.iter().flat_map(|object| &object.parents).filter_map(|p| p.port).collect();
     let http =
         |port| Some(Port { name: "http".parse().ok()?, protocol: Protocol::Tcp, port, app_protocol: None });
     let ports: Vec<Port> = numbers.into_iter().filter_map(http).collect();
-    let compiled = compile(parent, Ok(&ports), objects, |_, backend, port| {
+    let compiled = compile(parent, Ok(&ports), objects.iter().copied(), |_, backend, port| {
         Ok(Backend::Import { service: backend.service.clone(), port, cluster: None })
     });
     let refusals = compiled.statuses.into_iter().filter_map(|status| {
@@ -59,7 +74,9 @@ fn compile_refusals(parent: &Target, objects: Vec<&RoutingObject>) -> Vec<(Objec
         let reason = refusal.message.split(" on port ").next()?;
         Some((status.object, format!("is not accepted for {parent}: {reason}")))
     });
-    refusals.collect()
+    report.refusals.extend(refusals);
+    report.findings.extend(route_findings(&compiled.routing, objects));
+    report.findings.extend(policy_findings(&[&compiled.routing], &ports));
 }
 
 /// Why the federation-wide objects of a service are not sent, or no importer reads them.

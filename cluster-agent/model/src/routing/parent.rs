@@ -3,8 +3,9 @@
 use super::RoutingInputs;
 use super::coverage::{coverage_condition, rate_limit_condition};
 use super::federated::{self, own_backends, travels_with};
-use super::protocol_mismatch;
 use super::reason::RouteReason;
+use super::{findings, protocol_mismatch};
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::model::service::{Port, Protocol, ServiceKind};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::compile::{CompiledRouting, ParentStatus, RouteCondition, compile};
@@ -52,6 +53,8 @@ pub(super) struct ReceivedOutcome {
     pub(super) missing_backends: BTreeMap<ObjectKey, Target>,
     /// Why they do not apply as written.
     pub(super) problems: Vec<String>,
+    /// The findings in their fields and conditions.
+    pub(super) findings: Vec<ConfigFinding>,
 }
 
 /// The compiled objects of one parent.
@@ -68,6 +71,8 @@ pub(super) struct ParentRoutes {
     pub(super) received: Option<ReceivedOutcome>,
     /// The Services and imports that the objects name as backends.
     pub(super) backends: BTreeSet<ServiceKey>,
+    /// The findings about the own and the received objects.
+    pub(super) findings: Vec<ConfigFinding>,
 }
 
 impl ParentRoutes {
@@ -107,7 +112,24 @@ impl ParentRoutes {
         {
             status.conditions.push(rate_limit_condition(&parent.service, &backends));
         }
-        Some(ParentRoutes { producer, consumers, gateway, rate_limit_policy, statuses, received, backends })
+        let findings = Vec::new();
+        let mut routes = ParentRoutes {
+            producer,
+            consumers,
+            gateway,
+            rate_limit_policy,
+            statuses,
+            received,
+            backends,
+            findings,
+        };
+        routes.findings = findings::of_parent(inputs, parent, compiler.ports().unwrap_or_default(), &routes);
+        Some(routes)
+    }
+
+    /// The tables of all groups of sidecars.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Routing> {
+        self.producer.iter().chain(self.consumers.values()).map(|table| &table.routing)
     }
 
     pub(super) fn table_for(&self, caller: Option<&Namespace>) -> Option<&Arc<Table>> {
@@ -271,7 +293,20 @@ impl<'a> ParentCompiler<'a> {
             }
             self.resolve_import(backend, port, exporter(backend))
         };
-        let compiled = compile(parent, self.ports().as_deref(), objects, resolve);
+        let compiled = compile(parent, self.ports().as_deref(), objects.iter().copied(), resolve);
+        let unread = problems.iter().map(|problem| {
+            let cause = format!("has federation-wide objects that an importer ignores: {problem}");
+            ConfigFinding::new(
+                FindingKind::Invalid,
+                parent,
+                "spec",
+                &cause,
+                "callers there do not get these objects",
+            )
+        });
+        let findings = unread
+            .chain(objects.iter().flat_map(|object| findings::of_object(object, &compiled.statuses)))
+            .collect();
         for status in &compiled.statuses {
             let failed = status.conditions.iter().filter(|condition| condition.is_problem());
             problems.extend(failed.map(|condition| format!("{}: {}", status.object, condition.message)));
@@ -288,7 +323,13 @@ impl<'a> ParentCompiler<'a> {
         let is_applied = |object: &&RoutingObject| effects[&object.meta.key] == ReceivedEffect::Applied;
         let missing_backends =
             received.objects.iter().filter(is_applied).filter_map(missing_backend).collect();
-        Some(ReceivedOutcome { sender: received.sender().clone(), effects, missing_backends, problems })
+        Some(ReceivedOutcome {
+            sender: received.sender().clone(),
+            effects,
+            missing_backends,
+            problems,
+            findings,
+        })
     }
 
     fn is_imported(&self, service: &ServiceKey, from: Option<&ClusterName>) -> bool {
@@ -399,7 +440,7 @@ fn check_own_namespace(route: &RoutingObject, backend: &Target) -> Result<(), Ro
     if backend.service.namespace == route.meta.key.namespace {
         return Ok(());
     }
-    let message = format!("{backend} is in another namespace, which a route that travels may not name");
+    let message = format!("{backend} is in another namespace, which a federation-wide route may not name");
     Err(RouteReason::RefNotPermitted.unresolved(message))
 }
 

@@ -3,11 +3,13 @@
 use super::compat::traffic_policy_v2_fields;
 use super::coverage::{ENFORCED_CONDITION, IMPORTERS_CONDITION, importers_condition};
 use super::federated::FEDERATED_CONDITION;
+use super::findings::outdated;
 use super::parent::{ParentRoutes, ReceivedOutcome};
 use super::reason::RouteReason;
 use super::{ReceivedEffect, RouteTables};
 use crate::condition::{Condition, ConditionDraft, shorten};
 use crate::shared_map;
+use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
 use sealane_core::name::{Namespace, ServiceKey};
@@ -38,6 +40,13 @@ pub struct RouteSupport {
 }
 
 impl RouteSupport {
+    /// Whether some component is too old for some object.
+    fn has_outdated(&self) -> bool {
+        self.are_servers_outdated
+            || [&self.without_routes, &self.without_traffic_policy_v2] != [&ProxyNames::default(); 2]
+            || self.importers.values().any(|coverage| coverage.worst == Some(RouteGap::OutdatedAgent))
+    }
+
     /// Says which proxies that may call `parent` are too old for `object`; `None` if there are none.
     fn outdated_callers(&self, parent: &Target, object: &RoutingObject) -> Option<String> {
         let consumer = Some(&object.meta.key.namespace).filter(|own| **own != parent.service.namespace);
@@ -102,7 +111,8 @@ impl RouteStatuses {
     }
 
     /// The conditions of an object for each of its parents.
-    fn conditions<'a>(&self, object: &'a RoutingObject) -> Vec<(&'a ParentRef, Vec<RouteCondition>)> {
+    #[must_use]
+    pub fn conditions<'a>(&self, object: &'a RoutingObject) -> Vec<(&'a ParentRef, Vec<RouteCondition>)> {
         let key = &object.meta.key;
         let mut all: Vec<(&ParentRef, Vec<RouteCondition>)> = Vec::new();
         for mut status in self.tables.statuses(key) {
@@ -121,7 +131,7 @@ impl RouteStatuses {
                         .map(|m| (RouteReason::OutdatedProxies, m)),
                     FEDERATED_CONDITION if is_pending && self.support.are_servers_outdated => Some((
                         RouteReason::OutdatedServers,
-                        "Holds only in this cluster: upgrade all federation servers to let it travel"
+                        "Holds only in this cluster: upgrade all federation servers to make it federation-wide"
                             .to_owned(),
                     )),
                     _ => None,
@@ -184,7 +194,44 @@ impl RouteStatuses {
         Some(json!({"parents": entries}))
     }
 
-    /// The cluster's objects that do not apply as written, and the received objects that do not apply here.
+    /// The findings about the cluster's own objects, and about those that it received.
+    #[must_use]
+    pub fn findings(&self) -> Vec<ConfigFinding> {
+        let mut findings: Vec<_> = self.tables.all_findings().collect();
+        if !self.support.has_outdated() {
+            return findings;
+        }
+        // An importer reports its own proxies, unless its agent is too old for that.
+        let is_outdated = |condition: &&RouteCondition| {
+            [
+                (ENFORCED_CONDITION, RouteReason::OutdatedProxies.as_str()),
+                (FEDERATED_CONDITION, RouteReason::OutdatedServers.as_str()),
+                (IMPORTERS_CONDITION, RouteReason::OutdatedAgents.as_str()),
+            ]
+            .contains(&(condition.kind, condition.reason))
+        };
+        for object in self.tables.objects().all() {
+            for (parent, conditions) in self.conditions(object) {
+                let conditions = conditions.iter().filter(is_outdated);
+                findings.extend(conditions.map(|c| outdated(&object.meta.key, &parent.target, &c.message)));
+            }
+        }
+        for (parent, routes) in &self.tables.parents {
+            let Some(received) = &routes.received else { continue };
+            for (key, _) in received.effects.iter().filter(|(_, effect)| **effect == ReceivedEffect::Applied)
+            {
+                let object = self.tables.received_object(&parent.service, key);
+                let message = object.and_then(|object| self.support.outdated_callers(parent, object));
+                let owner = Some(received.sender.clone());
+                findings.extend(
+                    message.map(|message| ConfigFinding { owner, ..outdated(key, parent, &message) }),
+                );
+            }
+        }
+        findings
+    }
+
+    /// The failed conditions of own and received objects, for the agent's `/status` and for servers that do not read findings.
     #[must_use]
     pub fn problems(&self) -> Vec<InvalidObjectReport> {
         let own =
@@ -196,6 +243,7 @@ impl RouteStatuses {
             Some((subject, received.problems.iter().cloned().chain(outdated).collect()))
         });
         let report = |(subject, problems): (String, Vec<String>)| InvalidObjectReport {
+            is_superseded: true,
             subject: truncate_text(&subject),
             why: truncate_text(&problems.join("; ")),
         };

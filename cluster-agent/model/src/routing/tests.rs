@@ -1,6 +1,7 @@
 //! A cluster `east` for the tests of routing, from its objects to the messages for its proxies.
 
 mod federated;
+mod findings;
 mod local;
 mod protocols;
 mod proxies;

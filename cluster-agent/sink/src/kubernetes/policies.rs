@@ -37,7 +37,7 @@ const MIN_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The inputs for computing the status conditions of AccessPolicies.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct PolicyStatusInputs {
     /// The index of the cluster's objects.
     pub index: Arc<RwLock<ClusterIndex>>,
@@ -58,6 +58,11 @@ pub struct PolicyStatusInputs {
 }
 
 impl PolicyStatusInputs {
+    /// The current conditions of each policy. They need no API server, so a manifest cluster has them too.
+    pub fn conditions(&mut self) -> BTreeMap<PolicyKey, Vec<ConditionDraft>> {
+        self.wanted().into_iter().map(|(key, status)| (key, status.drafts)).collect()
+    }
+
     fn wanted(&mut self) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
         self.catalog.mark_unchanged();
         self.pod_changes.mark_unchanged();

@@ -5,9 +5,11 @@ use super::documents::{ParsedDocument, parse_document};
 use super::untyped_objects::ManifestText;
 use super::yaml::untyped;
 use super::{MAX_FOLDERS, scan};
+use sealane_agent_model::access_findings::rule_findings;
 use sealane_agent_model::index::policy::header_errors;
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, describe_parse_error};
-use sealane_agent_model::routing::offline_refusals;
+use sealane_agent_model::routing::check_offline;
+use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::name::ClusterName;
 use sealane_core::text::is_likely_typo;
 use sealane_route::kind::ObjectKind;
@@ -32,6 +34,8 @@ pub struct ValidatedObject {
     pub object: Option<String>,
     /// The errors with their lines in the file, from 1. `None` if the object was skipped.
     pub errors: Option<Vec<(usize, FieldError)>>,
+    /// The findings about an object without errors, with their lines.
+    pub warnings: Vec<(usize, FieldError)>,
 }
 
 /// The YAML and JSON files in a folder and its subfolders, without hidden ones.
@@ -60,7 +64,7 @@ pub fn validate(path: &Path, bytes: Vec<u8>, extra: ExtraCheck) -> Result<Vec<Va
         let whole: Value = untyped(object.text()).unwrap_or_default();
         let parsed = parse_document(object.text(), is_json);
         if let ParsedDocument::Valid(IndexedObject::Route(route), _) = &parsed {
-            routes.insert(route.object.meta.key.clone(), (at, route.object.clone()));
+            routes.insert(route.object.meta.key.to_string(), (at, route.object.clone()));
         }
         let located = |errors: FieldErrors| errors.into_iter().map(|e| object.locate(e)).collect();
         let (name, mut errors) = (display_name(&whole), check(parsed, &whole, extra));
@@ -72,16 +76,45 @@ pub fn validate(path: &Path, bytes: Vec<u8>, extra: ExtraCheck) -> Result<Vec<Va
                 "is defined twice in this file, with different specs",
             ));
         }
-        validated.push(ValidatedObject { object: name, errors: errors.map(located) });
+        validated.push(ValidatedObject { object: name, errors: errors.map(located), warnings: Vec::new() });
     }
-    for (key, reason) in offline_refusals(routes.values().map(|(_, route)| RoutingObject::clone(route))) {
-        let at = routes[&key].0;
+    let report = check_offline(routes.values().map(|(_, route)| RoutingObject::clone(route)));
+    for (key, reason) in report.refusals {
+        let at = routes[&key.to_string()].0;
         validated[at]
             .errors
             .get_or_insert_default()
             .push(objects[at].locate(FieldError::new("spec", reason)));
     }
+    for finding in report.findings {
+        let at = routes[&finding.object].0;
+        if validated[at].errors.as_ref().is_some_and(Vec::is_empty) {
+            validated[at].warnings.push(objects[at].locate(field_error(finding)));
+        }
+    }
     Ok(validated)
+}
+
+fn field_error(finding: ConfigFinding) -> FieldError {
+    FieldError::new(finding.field, format!("{}; {}", finding.cause, finding.effect))
+}
+
+/// The keys without a value, as an unset variable of a template leaves them. Agents and API servers use the default instead.
+fn empty_fields(value: &Value, field: &str) -> FieldErrors {
+    match value {
+        Value::Null => {
+            vec![FieldError::new(field, "has no value, so its default applies; fill it in, or remove it")]
+        }
+        Value::Object(all) => {
+            all.iter().flat_map(|(name, value)| empty_fields(value, &format!("{field}.{name}"))).collect()
+        }
+        Value::Array(all) => all
+            .iter()
+            .enumerate()
+            .flat_map(|(at, value)| empty_fields(value, &format!("{field}[{at}]")))
+            .collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn display_name(whole: &Value) -> Option<String> {
@@ -99,7 +132,16 @@ fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<Fie
     match parsed {
         ParsedDocument::Invalid { field, reason, .. } => Some(vec![FieldError { field, reason }]),
         ParsedDocument::Valid(IndexedObject::Route(route), _) => {
-            Some([header_mistakes(whole), route_errors(&route.object)].concat())
+            let mut errors = [header_mistakes(whole), route_errors(&route.object)].concat();
+            if errors.is_empty() && route.object.meta.key.kind == ObjectKind::TrafficPolicy {
+                errors = empty_fields(&whole["spec"], "spec");
+            }
+            Some(errors)
+        }
+        ParsedDocument::Valid(IndexedObject::Policy(key, policy), errors) => {
+            let certain =
+                rule_findings(&key, &policy).into_iter().filter(|finding| !finding.kind.needs_confirmation());
+            Some(errors.into_iter().chain(certain.map(field_error)).collect())
         }
         ParsedDocument::Valid(IndexedObject::Export(_, export), errors) => {
             let notes = export.notes.iter().map(|note| {
@@ -267,6 +309,38 @@ spec:
         ] {
             assert_eq!(errors(ROUTE.replace(old, new)), Some(vec![expected.to_owned()]), "{new}");
         }
+    }
+
+    #[test]
+    fn shadowed_route_is_a_warning() {
+        let text = format!("{ROUTE}---\n{}", ROUTE.replace("name: cart\n", "name: rollout\n"));
+        let objects = validate(Path::new("-"), text.clone().into(), |_| None).unwrap();
+        let lines = objects.iter().flat_map(|object| &object.warnings).map(|(line, _)| *line);
+        assert_eq!((lines.collect(), errors(text)), (vec![22], Some(vec![])));
+    }
+
+    #[test]
+    fn empty_setting_and_scope_with_a_space_are_errors() {
+        let object = |kind, spec: String| {
+            errors(format!(
+                "apiVersion: sealane.dev/v1alpha1\nkind: {kind}\nmetadata: {{name: a}}\nspec:\n  {spec}\n"
+            ))
+            .unwrap()
+        };
+        let traffic = |value| {
+            object(
+                "TrafficPolicy",
+                format!("targetRef: {{kind: Service, name: a}}\n  failoverOnErrors: {value}"),
+            )
+        };
+        assert_eq!(["", "false"].map(traffic), [vec!["6 spec.failoverOnErrors"], vec![]]);
+        let access = |claim| {
+            let token = format!(
+                "{{issuer: 'https://login.test', audiences: [a], claims: {{{claim}: [read write]}}}}"
+            );
+            object("AccessPolicy", format!("rules: [{{http: {{token: {token}}}}}]"))
+        };
+        assert_eq!(["scope", "team"].map(access), [vec!["5 spec.rules[0]"], vec![]]);
     }
 
     #[test]

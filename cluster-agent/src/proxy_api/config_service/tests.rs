@@ -108,6 +108,7 @@ impl ConfigServiceFixture {
         let (findings, proxies) = (SourceStatusPublisher::default(), ProxyRegistry::default());
         findings.ready();
         let summaries = SummarySources {
+            sharing: Default::default(),
             connection_stats: ProxyStatsCollector::default(),
             proxies: proxies.subscribe(),
             sync_state: findings.sync_state(),

@@ -70,7 +70,7 @@ fn any_proxy() -> impl Strategy<Value = ProxySummary> {
 
 fn any_summary() -> impl Strategy<Value = ClusterHealthSummary> {
     let unread = (prop_oneof![text(), Just("a.yaml: shop/cart".to_owned())], text());
-    let unread = unread.prop_map(|(subject, why)| InvalidObjectReport { subject, why });
+    let unread = unread.prop_map(|(subject, why)| InvalidObjectReport { is_superseded: false, subject, why });
     let unknown = (0..SERVICES.len(), span(), span());
     let unknown = unknown.prop_map(|(service, count, last_ms)| UnknownServiceLookup {
         service: key(SERVICES[service]),

@@ -139,7 +139,7 @@ fn a_mistake_in_a_manifest_is_why_its_service_has_no_endpoint() {
     bench.world.put("west", vec![put("shop/till", http())]);
     let why = "endpoints[0].addresses: has none (shop.yaml: it is not used)".to_owned();
     let subject = "EndpointSlice shop/till".to_owned();
-    bench.summary("west").invalid_objects.push(InvalidObjectReport { subject, why });
+    bench.summary("west").invalid_objects.push(InvalidObjectReport { is_superseded: false, subject, why });
     bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 2);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ManifestInvalid, ProblemSeverity::Error));
@@ -151,7 +151,7 @@ fn failing_key_fetches_are_one_problem_and_not_an_outdated_view() {
     let mut bench = DiagnosisFixture::shop();
     bench.observation("west").error =
         "token keys: AccessPolicy shop/a: why\ntoken keys: AccessPolicy shop/b: why".to_owned();
-    assert_eq!(bench.codes(), [(Code::ManifestInvalid, cluster("west"))]);
+    assert_eq!(bench.codes(), [(Code::AccessCheckUnavailable, cluster("west"))]);
     assert!(bench.problems()[0].message.contains("cannot fetch token keys for AccessPolicy shop/a"));
 }
 

@@ -162,6 +162,7 @@ fn exports_with_different_ports_name_both_clusters() {
 fn a_bad_port_in_a_manifest_is_named_with_its_file() {
     let mut bench = DiagnosisFixture::shop();
     bench.summary("west").invalid_objects.push(InvalidObjectReport {
+        is_superseded: false,
         subject: "Service shop/cart".to_owned(),
         why: "spec.ports[1].port: must be 1 to 65535 (shop.yaml: this is left out)".to_owned(),
     });
@@ -184,6 +185,7 @@ fn a_bad_port_in_a_manifest_is_named_with_its_file() {
 fn missing_manifest_directory_reports_its_impact() {
     let mut bench = DiagnosisFixture::shop();
     bench.summary("west").invalid_objects.push(InvalidObjectReport {
+        is_superseded: false,
         subject: MANIFEST_DIRECTORY_SUBJECT.to_owned(),
         why: "/srv/west: there is no such file or directory".to_owned(),
     });
@@ -524,6 +526,7 @@ fn what_may_not_be_imported_is_an_error_once_calls_fail() {
 fn invalid_access_policy_says_that_calls_are_refused() {
     let mut bench = DiagnosisFixture::shop();
     bench.summary("west").invalid_objects.push(InvalidObjectReport {
+        is_superseded: false,
         subject: "AccessPolicy shop/p".to_owned(),
         why: "spec.rules[0]: is empty".to_owned(),
     });

@@ -1,6 +1,7 @@
 //! Reads the fields of one object inside a rule. An unknown, `null` or empty field is an error, because ignoring it could widen access.
 
 use crate::index::{FieldError, describe_parse_error};
+use sealane_route::validation::without_value;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::fmt::Display;
@@ -120,7 +121,11 @@ fn parse_scalar<'a, T: Deserialize<'a>, R, E: Display>(
     value: &'a Value,
     parse: impl Fn(T) -> Result<R, E>,
 ) -> Result<R, FieldError> {
-    let typed = T::deserialize(value).map_err(|error| FieldError::new(path, describe_parse_error(&error)))?;
+    let typed = T::deserialize(value).map_err(|error| {
+        let reason =
+            if path.contains(".claims") { without_value(error.to_string()) } else { error.to_string() };
+        FieldError::new(path, describe_parse_error(&reason))
+    })?;
     parse(typed).map_err(|reason| FieldError::new(path, reason))
 }
 

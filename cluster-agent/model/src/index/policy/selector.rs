@@ -1,7 +1,9 @@
 //! The label selector that decides which pods a policy applies to.
 
+use sealane_core::text::is_likely_typo;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 /// The maximum number of labels stored per pod. A pod with more has none stored, so that pod authors cannot exhaust the
@@ -92,6 +94,25 @@ impl PodSelector {
         self.match_labels.get(key).map(String::as_str)
     }
 
+    /// Whether `matchLabels` requires this value for some key.
+    pub(crate) fn has_value(&self, value: &str) -> bool {
+        self.match_labels.values().any(|own| own == value)
+    }
+
+    /// The label of a pod, as `key=value`, if `matchLabels` misses the pod only by a typo in it. Labels that differ only in
+    /// their digits, such as `v1` and `v2`, are no typos.
+    pub(crate) fn similar_label(&self, labels: &PodLabels) -> Option<String> {
+        let mut unmet =
+            self.match_labels.iter().filter(|(key, value)| labels.get(key) != Some(value.as_str()));
+        let (Some((key, value)), None) = (unmet.next(), unmet.next()) else { return None };
+        let letters = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        let is_typo = |one: &str, other: &str| is_likely_typo(one, other) && letters(one) != letters(other);
+        let (key, value) = labels.known.iter().find(|(own_key, own_value)| {
+            **own_key == **key && is_typo(own_value, value) || **own_value == **value && is_typo(own_key, key)
+        })?;
+        Some(format!("{key}={value}"))
+    }
+
     /// Whether the selector has `{}`, `[]` or `""` where its previous version had a value.
     pub(super) fn is_emptied(&self, previous: &PodSelector) -> bool {
         let lost_labels = self.match_labels.is_empty() && !previous.match_labels.is_empty();
@@ -135,6 +156,23 @@ impl PodSelector {
                 format!("{operator:?} of the label {key:?} takes no values")
             }
         })
+    }
+}
+
+/// The syntax of `kubectl --selector`.
+impl fmt::Display for PodSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let labels = self.match_labels.iter().map(|(key, value)| format!("{key}={value}"));
+        let expressions = self.match_expressions.iter().map(|LabelRequirement { key, operator, values }| {
+            let values = Vec::from_iter(values.iter().map(String::as_str)).join(",");
+            match operator {
+                SelectorOperator::In => format!("{key} in ({values})"),
+                SelectorOperator::NotIn => format!("{key} notin ({values})"),
+                SelectorOperator::Exists => key.clone(),
+                SelectorOperator::DoesNotExist => format!("!{key}"),
+            }
+        });
+        f.write_str(&Vec::from_iter(labels.chain(expressions)).join(","))
     }
 }
 

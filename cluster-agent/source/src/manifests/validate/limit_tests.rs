@@ -38,7 +38,7 @@ fn routes_that_every_agent_refuses_are_errors() {
             vec![1, 2],
             "512 regular expressions",
         ),
-        (vec![large(1), large(2), large(3)], vec![1, 2, 3], "at most 262144 can travel"),
+        (vec![large(1), large(2), large(3)], vec![1, 2, 3], "at most 262144 can be federation-wide"),
         (vec![route("a", 80, "Exact", 1), grpc], vec![1], "GRPCRoute default/b takes precedence"),
     ];
     for (routes, lines, reason) in table {

@@ -1,0 +1,174 @@
+//! The findings about routes and TrafficPolicies. Those of a parent are computed with its tables, so only when it changes.
+
+use super::coverage::RATE_LIMITED_CONDITION;
+use super::federated::FEDERATED_CONDITION;
+use super::parent::{ParentRoutes, ReceivedEffect};
+use super::protocol_mismatch::PROTOCOL_CONDITION;
+use super::reason::RouteReason;
+use super::{RouteTables, RoutingInputs, import_target};
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::model::service::Port;
+use sealane_route::compile::{ParentStatus, RouteCondition};
+use sealane_route::findings::{IGNORED_EFFECT, policy_findings, route_findings, spec_findings};
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{ObjectKey, RoutingObject, SCOPE_ANNOTATION, Target};
+use std::collections::BTreeSet;
+
+impl RouteTables {
+    /// The findings about the own and the received objects of one parent.
+    #[must_use]
+    pub fn findings_for(&self, parent: &Target) -> &[ConfigFinding] {
+        self.parents.get(parent).map_or(&[], |routes| &routes.findings)
+    }
+
+    /// The findings about the own and the received objects with this key.
+    #[must_use]
+    pub fn findings(&self, key: &ObjectKey) -> Vec<ConfigFinding> {
+        let (own, name) = (self.objects().get(key), key.to_string());
+        let mut parents: BTreeSet<Target> =
+            self.received(key).iter().map(|sent| import_target(&sent.service)).collect();
+        parents.extend(own.iter().flat_map(|object| &object.parents).map(|parent| parent.target.clone()));
+        let of_parents = parents.iter().flat_map(|parent| self.findings_for(parent));
+        let of_parents = of_parents.filter(|finding| finding.object == name).cloned();
+        of_parents.chain(own.into_iter().flat_map(|object| without_parent(object))).collect()
+    }
+
+    pub(super) fn all_findings(&self) -> impl Iterator<Item = ConfigFinding> {
+        let of_parents = self.parents.values().flat_map(|routes| &routes.findings).cloned();
+        of_parents.chain(self.objects().all().flat_map(|object| without_parent(object)))
+    }
+}
+
+/// The findings about an object that has no valid parent, and so is never compiled.
+fn without_parent(object: &RoutingObject) -> Vec<ConfigFinding> {
+    let is_ours = object.meta.key.kind == ObjectKind::TrafficPolicy || !object.ignored_parents.is_empty();
+    if is_ours && object.parents.is_empty() { spec_findings(object) } else { Vec::new() }
+}
+
+/// All findings of a compiled parent.
+pub(super) fn of_parent(
+    inputs: &RoutingInputs,
+    parent: &Target,
+    ports: &[Port],
+    routes: &ParentRoutes,
+) -> Vec<ConfigFinding> {
+    let import = inputs.imports.get(&parent.service);
+    let is_applied = |object: &&RoutingObject| {
+        routes
+            .received
+            .iter()
+            .any(|outcome| outcome.effects.get(&object.meta.key) == Some(&ReceivedEffect::Applied))
+    };
+    let sent = import.iter().flat_map(|import| &import.received).flat_map(|sent| &sent.objects);
+    let mut objects: Vec<&RoutingObject> = sent.filter(is_applied).collect();
+    let received: BTreeSet<String> = objects.iter().map(|object| object.meta.key.to_string()).collect();
+    objects.extend(inputs.objects.of_parent(parent));
+
+    let tables: Vec<_> = routes.tables().collect();
+    let mut findings = policy_findings(&tables, ports);
+    let is_exporter =
+        |name: &str| import.is_some_and(|import| import.clusters.iter().any(|c| c.as_str() == name));
+    findings.retain(|finding| finding.kind != FindingKind::UnknownCluster || !is_exporter(&finding.name));
+    findings.extend(tables.iter().flat_map(|table| route_findings(table, &objects)));
+    if let Some(outcome) = &routes.received {
+        let owner = || Some(outcome.sender.clone());
+        findings
+            .iter_mut()
+            .filter(|finding| received.contains(&finding.object))
+            .for_each(|finding| finding.owner = owner());
+        findings.extend(
+            outcome.findings.iter().map(|finding| ConfigFinding { owner: owner(), ..finding.clone() }),
+        );
+    }
+    findings.extend(unused_rate_limit(routes).filter(|finding| !received.contains(&finding.object)));
+    findings.extend(inputs.objects.of_parent(parent).flat_map(|object| of_object(object, &routes.statuses)));
+    findings.iter_mut().for_each(|finding| finding.service = Some(parent.service.clone()));
+    findings.sort();
+    findings.dedup();
+    findings
+}
+
+fn unused_rate_limit(routes: &ParentRoutes) -> Option<ConfigFinding> {
+    let policy = routes.table_for(None)?.routing.policy.as_ref()?;
+    (policy.spec.rate_limit.is_some() && routes.rate_limit_policy.is_none()).then(|| {
+        ConfigFinding::new(
+            FindingKind::Unused,
+            &format!("TrafficPolicy {}", policy.name),
+            "spec.rateLimit",
+            "has a rateLimit in a cluster that does not export its target",
+            "it limits no request, because a rate limit holds only for the pods of the policy's own cluster",
+        )
+    })
+}
+
+/// The findings in an object's invalid fields and conditions. Unresolved backends are read from the tables instead, because a
+/// condition names only the first, and not its share.
+pub(super) fn of_object(object: &RoutingObject, statuses: &[ParentStatus]) -> Vec<ConfigFinding> {
+    let (key, mut findings) = (&object.meta.key, spec_findings(object));
+    for status in statuses.iter().filter(|status| status.object == *key && object.content.is_ok()) {
+        match status.conditions.first() {
+            Some(accepted) if !accepted.is_true => findings.push(rejection(object, status)),
+            _ => {
+                findings.extend(status.conditions.iter().filter_map(|condition| of_condition(key, condition)))
+            }
+        }
+    }
+    findings
+}
+
+fn parent_field(key: &ObjectKey) -> &'static str {
+    if key.kind == ObjectKind::TrafficPolicy { "spec.targetRef" } else { "spec.parentRefs" }
+}
+
+fn rejection(object: &RoutingObject, status: &ParentStatus) -> ConfigFinding {
+    let (key, accepted) = (&status.object, &status.conditions[0]);
+    let is_conflicted = accepted.reason == RouteReason::Conflicted.as_str();
+    let kind = if is_conflicted { FindingKind::Conflicted } else { FindingKind::NotAccepted };
+    let effect = if status.conditions.iter().any(|condition| condition.kind == RATE_LIMITED_CONDITION) {
+        "only its rateLimit applies"
+    } else if object.parents.len() > 1 {
+        "the route does not apply to that parent"
+    } else {
+        IGNORED_EFFECT
+    };
+    ConfigFinding::new(
+        kind,
+        key,
+        parent_field(key),
+        &format!("is not accepted: {}", accepted.message),
+        effect,
+    )
+}
+
+fn of_condition(key: &ObjectKey, condition: &RouteCondition) -> Option<ConfigFinding> {
+    use RouteReason::{NotExported, TooLarge, UnsupportedParent};
+    let is_local =
+        [NotExported, TooLarge, UnsupportedParent].map(RouteReason::as_str).contains(&condition.reason);
+    match condition.kind {
+        PROTOCOL_CONDITION => Some(ConfigFinding::new(
+            FindingKind::ProtocolMismatch,
+            key,
+            parent_field(key),
+            "applies to a port that does not seem to be HTTP",
+            &condition.message,
+        )),
+        FEDERATED_CONDITION if is_local => Some(ConfigFinding::new(
+            FindingKind::NotFederated,
+            key,
+            &format!("metadata.annotations[{SCOPE_ANNOTATION}]"),
+            &format!("is not federation-wide. {}", condition.message),
+            "other clusters do not get this object",
+        )),
+        _ => None,
+    }
+}
+
+/// The finding for an object that some components are too old for. `message` names them.
+pub(super) fn outdated(key: &ObjectKey, parent: &Target, message: &str) -> ConfigFinding {
+    let (cause, effect) =
+        (format!("does not apply everywhere. {message}"), "some callers ignore the object, or a part of it");
+    ConfigFinding {
+        service: Some(parent.service.clone()),
+        ..ConfigFinding::new(FindingKind::Outdated, key, "spec", &cause, effect)
+    }
+}

@@ -1,0 +1,191 @@
+//! Lists the cluster's routes and policies, for `sealane routes` and `sealane policies`.
+
+use crate::config_findings::AccessPolicyStates;
+use sealane_agent_model::desired::{ConditionDraft, shorten};
+use sealane_agent_model::index::{IndexedPolicy, PolicyKey};
+use sealane_agent_model::routing::RouteStatuses;
+use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
+use sealane_api::config_objects::{
+    ClusterObjects, ConfigCategory, ConfigFilter, ConfigObject, ObjectCondition,
+};
+use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_route::describe::{describe_access, describe_object};
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::RoutingObject;
+use sealane_route::redact::ConfigSharing;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+use tokio::sync::watch;
+
+/// The byte budgets of one answer. Their sum is below the limit of an answer.
+const MAX_OBJECTS_BYTES: usize = 700 * 1024;
+const MAX_FINDINGS_BYTES: usize = 200 * 1024;
+/// The maximum number of described rules, and of named services, of one object.
+const MAX_ENTRIES_PER_OBJECT: usize = 64;
+
+/// What a list is made from.
+#[derive(Debug, Clone)]
+pub struct ListSources {
+    /// The routes and TrafficPolicies with their conditions.
+    pub routes: watch::Receiver<Option<RouteStatuses>>,
+    /// What the conditions of AccessPolicies depend on.
+    pub access: PolicyStatusInputs,
+    /// Whether rules and settings may leave the cluster.
+    pub sharing: ConfigSharing,
+}
+
+impl ListSources {
+    /// The objects of a category; `None` while the agent starts.
+    pub(super) fn list(
+        &self,
+        cluster: &ClusterName,
+        category: ConfigCategory,
+        filter: &ConfigFilter,
+    ) -> Option<ClusterObjects> {
+        let statuses = self.routes.borrow().clone()?;
+        let wants_policies = category == ConfigCategory::Policies;
+        let mut objects = Vec::new();
+        for object in statuses.tables.objects().all() {
+            let key = &object.meta.key;
+            let targets = object.parents.iter().map(|parent| &parent.target).chain(object.backends());
+            if (key.kind == ObjectKind::TrafficPolicy) == wants_policies
+                && is_selected(filter, &key.namespace, targets.map(|target| &target.service))
+            {
+                objects.push(routing_object(cluster, object, &statuses));
+            }
+        }
+        let mut findings = statuses.findings();
+        if wants_policies {
+            let states = AccessPolicyStates::of(&mut self.access.clone());
+            let index = self.access.index.read().unwrap_or_else(PoisonError::into_inner);
+            for (key, conditions) in states.conditions {
+                let services = index.services_selected_by(&key);
+                let policy =
+                    index.policies.get(&key).filter(|_| is_selected(filter, &key.namespace, services.iter()));
+                objects
+                    .extend(policy.map(|policy| access_policy(cluster, &key, policy, &services, conditions)));
+            }
+            findings.extend(states.findings);
+        }
+        Some(self.answer(objects, findings))
+    }
+
+    fn answer(&self, mut objects: Vec<ConfigObject>, mut findings: Vec<ConfigFinding>) -> ClusterObjects {
+        if self.sharing == ConfigSharing::NamesOnly {
+            findings.iter_mut().for_each(ConfigFinding::remove_details);
+            for object in &mut objects {
+                object.description = vec!["this cluster does not share rules and settings".to_owned()];
+                object.conditions.iter_mut().for_each(|condition| condition.message.clear());
+            }
+        }
+        let total = objects.len();
+        let objects = within_budget(objects, MAX_OBJECTS_BYTES);
+        let listed: BTreeSet<String> = objects.iter().map(ConfigObject::display_name).collect();
+        findings.retain(|finding| finding.owner.is_some() || listed.contains(&finding.object));
+        findings.sort();
+        ClusterObjects {
+            more: u32::try_from(total - objects.len()).unwrap_or(u32::MAX),
+            findings: within_budget(findings.iter().map(Into::into), MAX_FINDINGS_BYTES),
+            objects,
+        }
+    }
+}
+
+fn is_selected<'a>(
+    filter: &ConfigFilter,
+    namespace: &Namespace,
+    services: impl Iterator<Item = &'a ServiceKey>,
+) -> bool {
+    filter.namespace.as_deref().is_none_or(|wanted| wanted == namespace.as_str())
+        && filter
+            .service
+            .as_ref()
+            .is_none_or(|wanted| services.map(ToString::to_string).any(|service| service == *wanted))
+}
+
+fn within_budget<T: Serialize>(all: impl IntoIterator<Item = T>, budget: usize) -> Vec<T> {
+    let mut used = 0;
+    let fits = |one: &T| {
+        used += serde_json::to_vec(one).map_or(0, |encoded| encoded.len());
+        used <= budget
+    };
+    all.into_iter().take_while(fits).collect()
+}
+
+fn bounded(lines: Vec<String>) -> Vec<String> {
+    let more = lines.len().saturating_sub(MAX_ENTRIES_PER_OBJECT);
+    let rest = (more > 0).then(|| format!("and {more} more rules"));
+    lines.into_iter().take(MAX_ENTRIES_PER_OBJECT).map(shorten).chain(rest).collect()
+}
+
+fn routing_object(cluster: &ClusterName, object: &RoutingObject, statuses: &RouteStatuses) -> ConfigObject {
+    let key = &object.meta.key;
+    let services: BTreeSet<String> =
+        object.parents.iter().map(|parent| parent.target.service.to_string()).collect();
+    let mut conditions = Vec::new();
+    for (parent, of_parent) in statuses.conditions(object) {
+        let prefix = if object.parents.len() > 1 { format!("{}: ", parent.target) } else { String::new() };
+        conditions.extend(of_parent.into_iter().map(|condition| ObjectCondition {
+            kind: condition.kind.to_owned(),
+            status: condition.is_true,
+            ok: !condition.is_problem(),
+            reason: condition.reason.to_owned(),
+            message: shorten(format!("{prefix}{}", condition.message)),
+        }));
+    }
+    ConfigObject {
+        cluster: cluster.to_string(),
+        kind: key.kind.as_str().to_owned(),
+        namespace: key.namespace.to_string(),
+        name: key.name.clone(),
+        services: services.into_iter().take(MAX_ENTRIES_PER_OBJECT).collect(),
+        federated: object.is_federated(),
+        description: bounded(describe_object(object)),
+        conditions,
+        findings: Vec::new(),
+    }
+}
+
+fn access_policy(
+    cluster: &ClusterName,
+    key: &PolicyKey,
+    policy: &IndexedPolicy,
+    services: &BTreeSet<ServiceKey>,
+    conditions: Vec<ConditionDraft>,
+) -> ConfigObject {
+    let mut description = vec![match policy.selector.is_empty() {
+        true => "applies to all pods".to_owned(),
+        false => format!("applies to the pods with {}", policy.selector),
+    }];
+    description.extend(policy.mtls.map(|mode| format!("mTLS: {mode:?}")));
+    description.extend(policy.access.as_deref().into_iter().flat_map(describe_access));
+    let condition = |draft: ConditionDraft| {
+        let status = draft.status == "True";
+        let ok = match draft.kind {
+            // Refusing callers is what a policy is for.
+            "CallersRefused" => true,
+            "Shadowed" => !status,
+            _ => status,
+        };
+        ObjectCondition {
+            kind: draft.kind.to_owned(),
+            status,
+            ok,
+            reason: draft.reason,
+            message: shorten(draft.message),
+        }
+    };
+    ConfigObject {
+        cluster: cluster.to_string(),
+        kind: "AccessPolicy".to_owned(),
+        namespace: key.namespace.to_string(),
+        name: key.name.clone(),
+        services: services.iter().take(MAX_ENTRIES_PER_OBJECT).map(ToString::to_string).collect(),
+        federated: false,
+        description: bounded(description),
+        conditions: conditions.into_iter().map(condition).collect(),
+        findings: Vec::new(),
+    }
+}
