@@ -6,6 +6,7 @@
 mod gateway_routes;
 
 use super::call::OutboundCall;
+use super::failure::describe_dial_error;
 use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
 use crate::balance::picker::{CandidateState, PickSeed, pick, pick_pod};
 use crate::balance::{EjectionState, reprobe};
@@ -318,13 +319,7 @@ impl<'a> ConnectAttempts<'a> {
 
     fn dial_failed(&mut self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, error: DialError) {
         let DialCandidate { choice, dial, .. } = attempt.key.0;
-        let hint = match choice.via {
-            _ if !error.is_unrecognized() => "",
-            UpstreamRoute::Pod(_) => " (the sidecar accepts no local calls to this port)",
-            UpstreamRoute::Foreign(..) => " (check the ForeignService's host and the ForeignMesh's dialect)",
-            _ => " (the service is not, or no longer, exported there)",
-        };
-        let why = format!("{error}{hint}");
+        let why = describe_dial_error(&error, &choice.via);
         let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
         if !error.is_local_exhaustion() && !had_no_time {
             match choice.health.gateway() {

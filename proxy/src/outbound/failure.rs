@@ -1,14 +1,38 @@
 //! Classifies why an upstream connection ended early, for the retry decision and the connection log.
 
 use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
+use crate::config::snapshot::UpstreamRoute;
 use crate::io::relay::{RelayError, RelaySide};
-use crate::session::proxy_status::UnacceptedStream;
+use crate::session::proxy_status::{StreamRefusal, UnacceptedStream};
 use crate::telemetry::connections::RevocationReason;
 use crate::telemetry::metrics::ConnectionResult;
 use crate::tls;
+use crate::tls::client::DialError;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use sealane_trust::tls::TlsIdentity;
+
+/// Why the called proxy refused a handshake. A server of a foreign mesh may mean something else by the same alert.
+pub(super) fn dial_refusal(error: &DialError, via: &UpstreamRoute) -> Option<StreamRefusal> {
+    let DialError::Handshake { source, .. } = error else { return None };
+    StreamRefusal::of(source).filter(|_| !matches!(via, UpstreamRoute::Foreign(..)))
+}
+
+/// Says why a dial failed. If the called proxy refused, that is its reason, and not the TLS alert that carried it.
+pub(super) fn describe_dial_error(error: &DialError, via: &UpstreamRoute) -> String {
+    let hint = match via {
+        _ if !error.is_unrecognized() => "",
+        UpstreamRoute::Pod(_) => " (the sidecar accepts no local calls to this port)",
+        UpstreamRoute::Foreign(..) => " (check the ForeignService's host and the ForeignMesh's dialect)",
+        _ => " (the service is not, or no longer, exported there)",
+    };
+    match (error, dial_refusal(error, via)) {
+        (DialError::Handshake { address, .. }, Some(refusal)) => {
+            format!("the proxy at {address} refused the connection: {refusal}{hint}")
+        }
+        _ => format!("{error}{hint}"),
+    }
+}
 
 /// How a connection to a peer ended early.
 pub(super) struct RelayFailure {
@@ -54,7 +78,10 @@ impl RelayFailure {
             }
             FailureCause::SessionClosed | FailureCause::Peer => Some(CallFailureReason::Broken),
         };
-        let why = tls::error_text(&broken.source);
+        let why = match StreamRefusal::of(&broken.source) {
+            Some(refusal) => format!("the remote proxy refused the connection: {refusal}"),
+            None => tls::error_text(&broken.source),
+        };
         let (verdict, why) = match cause {
             FailureCause::Application => (ConnectionResult::Failed, broken.to_string()),
             FailureCause::CertExpired => {

@@ -2,18 +2,21 @@
 //!
 //! The called proxy sends the reason in the Proxy-Status header (RFC 9209). Each error type used here means that no byte of
 //! the client was written to an application. An unknown response counts as possibly processed.
+//! During a handshake, the called proxy sends the same reasons as TLS alerts.
 
 use crate::balance::retry::{FailureCause, ReplayState};
+use crate::tls;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use rustls::AlertDescription;
 use std::fmt;
 use std::io;
 
 const PROXY_STATUS: &str = "proxy-status";
 
-/// Why the called proxy refuses a stream.
+/// Why the called proxy refuses a stream or a handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamRefusal {
-    /// The called application is not responding.
+    /// No application is ready, or accepts the connection.
     Application,
     /// The caller is not authorized.
     Denied,
@@ -33,6 +36,23 @@ impl StreamRefusal {
         StreamRefusal::Full,
         StreamRefusal::Request,
     ];
+
+    /// The refusal that an error stands for, whether it came as a response or as a TLS alert; `None` for other errors.
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        if let Some(UnacceptedStream::Refused { why, .. }) = UnacceptedStream::of(error) {
+            return Some(why);
+        }
+        match tls::alert_of(error)? {
+            AlertDescription::InternalError => Some(StreamRefusal::Application),
+            AlertDescription::UnrecognisedName => Some(StreamRefusal::Unknown),
+            // rustls sends `certificate_unknown` if the verifier rejects an identity. An expired or untrusted certificate has
+            // an alert of its own.
+            AlertDescription::CertificateUnknown | AlertDescription::AccessDenied => {
+                Some(StreamRefusal::Denied)
+            }
+            _ => None,
+        }
+    }
 
     /// The HTTP status code and header value that encode this refusal.
     fn status_and_header(self) -> (StatusCode, &'static str) {
@@ -70,9 +90,9 @@ impl StreamRefusal {
 impl fmt::Display for StreamRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            StreamRefusal::Application => "its application is not responding",
-            StreamRefusal::Denied => "this caller is not authorized",
-            StreamRefusal::Unknown => "it does not serve this service, or no longer",
+            StreamRefusal::Application => "the application is not ready, or accepts no connections on its port",
+            StreamRefusal::Denied => "this caller is not authorized: an AccessPolicy refuses it, or the service is not exported to its cluster",
+            StreamRefusal::Unknown => "it does not serve this service or endpoint",
             StreamRefusal::Full => "its connection limit is reached",
             StreamRefusal::Request => "it does not support this kind of request",
         })
@@ -154,6 +174,20 @@ mod tests {
         assert_eq!(read("sealane; error=connection_terminated"), None);
         assert_eq!(read("other; error=destination_unavailable"), None);
         assert_eq!(StreamRefusal::read(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn alerts_map_to_refusals_unless_a_certificate_is_at_fault() {
+        use AlertDescription as A;
+        for (alert, expected) in [
+            (A::InternalError, Some(StreamRefusal::Application)),
+            (A::UnrecognisedName, Some(StreamRefusal::Unknown)),
+            (A::CertificateUnknown, Some(StreamRefusal::Denied)),
+            (A::CertificateExpired, None),
+            (A::UnknownCA, None),
+        ] {
+            assert_eq!(StreamRefusal::of(&io::Error::other(rustls::Error::AlertReceived(alert))), expected);
+        }
     }
 
     #[test]

@@ -2,11 +2,6 @@
 
 use crate::telemetry::connection_stats::ConnectFailure;
 
-/// The end of the message for the TLS alert `internal_error`, and what a proxy means by that alert.
-const INTERNAL_ERROR_SUFFIX: &str = "(InternalError)";
-const INTERNAL_ERROR_HINT: &str =
-    ", which is how a proxy reports that the application refuses connections or is not ready";
-
 /// Names each cause once, with its first address and the number of attempts; `None` without failures.
 pub(super) fn summarize(failures: &[ConnectFailure]) -> Option<String> {
     let cause = |failure: &ConnectFailure| failure.message.replace(failure.address.as_str(), "");
@@ -26,9 +21,8 @@ pub(super) fn summarize(failures: &[ConnectFailure]) -> Option<String> {
 
 fn describe(failure: &ConnectFailure, count: usize) -> String {
     let cluster = failure.cluster.as_ref().map(|cluster| format!("{cluster}: ")).unwrap_or_default();
-    let hint = if failure.message.ends_with(INTERNAL_ERROR_SUFFIX) { INTERNAL_ERROR_HINT } else { "" };
     let attempts = if count > 1 { format!(" ({count} attempts)") } else { String::new() };
-    format!("{cluster}{}{hint}{attempts}", failure.message)
+    format!("{cluster}{}{attempts}", failure.message)
 }
 
 #[cfg(test)]

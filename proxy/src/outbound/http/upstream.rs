@@ -20,7 +20,7 @@ use crate::outbound::failure::RelayFailure;
 use crate::outbound::upstream::{Upstream, max_session_age};
 use crate::session::MAX_SESSION_AGE;
 use crate::session::pool::SlotLease;
-use crate::session::proxy_status::{StreamRefusal, UnacceptedStream};
+use crate::session::proxy_status::StreamRefusal;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
@@ -241,10 +241,7 @@ impl UpstreamRecord {
         }
         let is_expired = failure.reason == Some(CallFailureReason::Certificate);
         let is_denied = tls::is_cert_rejection(&broken.source)
-            || matches!(
-                UnacceptedStream::of(&broken.source),
-                Some(UnacceptedStream::Refused { why: StreamRefusal::Denied, .. })
-            );
+            || StreamRefusal::of(&broken.source) == Some(StreamRefusal::Denied);
         if is_expired
             || matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::RetrySameEndpoint)
         {

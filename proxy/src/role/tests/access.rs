@@ -32,7 +32,7 @@ async fn unmatched_caller_is_denied_in_handshake_and_reported() {
     let why = format!("{WEB} is denied by AccessPolicy shop/only-pay");
     assert_eq!(incoming["reason"], why);
     let out = &chain.client.connections("outbound", 1).await[0];
-    assert!(out["reason"].as_str().unwrap().contains("the peer refuses this side's certificate"), "{out}");
+    assert!(out["reason"].as_str().unwrap().contains("this caller is not authorized"), "{out}");
     assert_eq!(audit_report(&chain.server), [(WEB.to_owned(), "shop/only-pay".to_owned(), false, 1)]);
 }
 

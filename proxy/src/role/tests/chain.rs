@@ -290,7 +290,7 @@ async fn errors_provoked_by_unauthenticated_peer_do_not_eject_endpoint() {
     }
     assert_eq!(chain.gateway.context.metrics.ejections.get(), 0);
     let out = &chain.client.connections("outbound", 1).await[0];
-    assert!(out["reason"].as_str().unwrap().contains("UnrecognisedName"), "{out}");
+    assert!(out["reason"].as_str().unwrap().contains("does not serve this service"), "{out}");
 }
 
 #[tokio::test]

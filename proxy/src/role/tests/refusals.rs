@@ -30,7 +30,7 @@ async fn an_unknown_service_is_refused_by_the_gateway() {
     assert!(read_response(chain.entry).await.is_err());
     let out = &chain.client.connections("outbound", 1).await[0];
     assert_eq!(out["result"], "refused");
-    assert!(out["reason"].as_str().unwrap().contains("UnrecognisedName"), "{out}");
+    assert!(out["reason"].as_str().unwrap().contains("does not serve this service"), "{out}");
     let through = &chain.gateway.connections("gateway", 1).await[0];
     assert_eq!(through["reason"], "shop/cart is not exported here");
 }
@@ -95,7 +95,7 @@ async fn non_importing_cluster_is_denied_with_a_reason() {
     assert_eq!(incoming["bytes_sent"], 0);
     let out = &chain.client.connections("outbound", 1).await[0];
     assert_eq!(out["result"], "refused");
-    assert!(out["reason"].as_str().unwrap().contains("the peer refuses this side's certificate"), "{out}");
+    assert!(out["reason"].as_str().unwrap().contains("this caller is not authorized"), "{out}");
 }
 
 #[tokio::test]

@@ -195,7 +195,7 @@ async fn error_explains_stopped_applications_once() {
     let mesh = TestMesh::new(&[app; 3], Topology::Direct, MultiplexMode::Dedicated).await;
     let mut client = mesh.send(GET).await;
     let head = within("a response", client.read_head()).await.unwrap();
-    assert_eq!(head.matches("the application refuses connections").count(), 1, "{head}");
+    assert_eq!(head.matches("accepts no connections on its port").count(), 1, "{head}");
     assert!(head.contains(" attempts)"), "{head}");
 }
 
