@@ -22,10 +22,11 @@ pub struct TestCall {
     /// The service port that the test call connects to; required if the service has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The cluster that must serve the call. Without it, the usual load balancing applies.
+    /// The cluster that must serve the call. With it, routes and the TrafficPolicy are skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// The path of an HTTP GET to send over the test connection. Without it, the call connects but sends no request.
+    /// The path of an HTTP GET to send. A gRPC port gets the standard health check instead. Without it,
+    /// the call connects but sends no request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_path: Option<String>,
     /// The pod whose proxy makes the call, as `NAMESPACE/NAME`. Without it, any suitable proxy does.
@@ -65,6 +66,30 @@ pub struct TestedCall {
     /// Why the last step failed. Absent if the call succeeded, or if the proxy, its agent or the server predates this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_reason: Option<TestCallFailureReason>,
+    /// Where the call went. Absent if the proxy, its agent or the server predates this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<Box<TestCallPath>>,
+}
+
+/// Where a test call went. A field is `null` if it does not apply, or the call did not get that far.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+pub struct TestCallPath {
+    /// The rule, such as `HTTPRoute shop/cart rules[0]`.
+    pub route: Option<String>,
+    /// The TrafficPolicy of the dialled service, as `NAMESPACE/NAME`.
+    pub policy: Option<String>,
+    /// The service that the call was sent to, as `NAMESPACE/NAME`.
+    pub backend: Option<String>,
+    /// The called cluster.
+    pub cluster: Option<String>,
+    /// The endpoint's id, or its address in a local Service; `null` if a gateway picked the endpoint.
+    pub endpoint: Option<String>,
+    /// The endpoint's pod, as `NAMESPACE/NAME`.
+    pub pod: Option<String>,
+    /// The HTTP status of the response.
+    pub status: Option<u32>,
+    /// The gRPC status of the response.
+    pub grpc_status: Option<u32>,
 }
 
 /// Why a test call failed.
@@ -79,6 +104,8 @@ pub enum TestCallFailureReason {
     CallerDenied,
     /// The response has the status 429.
     RateLimited,
+    /// A route or a TrafficPolicy made the calling proxy answer with an error.
+    CallingProxyError,
     /// Any other reason, including those that only a newer version knows.
     #[serde(other)]
     Other,
@@ -87,7 +114,7 @@ pub enum TestCallFailureReason {
 /// One step of a test call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Hop {
-    /// The name of this step of the test call: `view`, `identity`, `place`, `connection`, `encryption`, `application` or
+    /// The name of this step of the test call: `view`, `identity`, `route`, `place`, `connection`, `encryption`, `application` or
     /// `answer`. Newer proxies may report others.
     pub name: String,
     /// What this step of the test call reached: an address, an identity or a cluster.

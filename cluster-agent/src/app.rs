@@ -458,6 +458,7 @@ impl Agent {
                 network: self.own.network.clone(),
             },
             queries: diagnostics::QueryHandler::new(c.proxies.clone())
+                .with_callers(c.connection_stats.clone())
                 .with_taps(self.args.telemetry.allow_tap.then(|| c.connection_stats.clone()))
                 .with_routes(RouteQuerySources {
                     lists: ListSources {

@@ -4,6 +4,7 @@
 //! [`StatsWindow`] and [`summarize`] are pure. Invariant: stats never influence the proxy configuration.
 
 mod buckets;
+mod callers;
 mod dependencies;
 mod faults;
 mod reporting_proxy;
@@ -18,6 +19,7 @@ pub use window::StatsWindow;
 
 use crate::config_findings;
 use crate::dns::DnsMetrics;
+use callers::RecentCallers;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
@@ -57,6 +59,7 @@ const MAX_REPORTED_PORTS: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub struct ProxyStatsCollector {
     window: Arc<Mutex<StatsWindow>>,
+    callers: Arc<Mutex<RecentCallers>>,
     /// The proxies' connection totals since the agent started, for metrics.
     totals: Arc<Mutex<ConnectionMetrics>>,
     /// Incremented when the next summary should not wait, as after a new connection failure.
@@ -91,14 +94,25 @@ impl ProxyStatsCollector {
         self.window().requests.proxies_of(service)
     }
 
+    fn callers(&self) -> MutexGuard<'_, RecentCallers> {
+        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The proxies whose applications have called this service lately.
+    pub(crate) fn callers_of(&self, service: &ServiceKey) -> BTreeSet<u64> {
+        self.callers().of(service, now_ms())
+    }
+
     /// Records that a proxy has disconnected.
     pub(crate) fn disconnected(&self, proxy: u64) {
+        self.callers().remove(proxy);
         self.window().disconnected(proxy, now_ms());
     }
 
     /// Records that a proxy stopped responding, and schedules a summary for when its time to reconnect
     /// (`PROXY_GRACE_PERIOD_MS`) ends.
     pub(crate) fn timed_out(&self, proxy: u64) {
+        self.callers().remove(proxy);
         self.window().timed_out(proxy, now_ms());
         let urgent_changes = self.urgent_changes.clone();
         tokio::spawn(async move {
@@ -176,6 +190,7 @@ impl ProxyStatsCollector {
         match ProxyStatsReport::from_wire(stats) {
             Ok(mut stats) => {
                 self.add_to_totals(&stats);
+                self.callers().record(proxy, &stats, now_ms());
                 let index = index.read().unwrap_or_else(PoisonError::into_inner);
                 name_pods(&mut stats.failures, &index);
                 reporter.add_names(&mut stats.requests, &index);

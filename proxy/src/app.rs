@@ -408,7 +408,7 @@ fn discovery_client(
         args.dir.as_deref().map(ConfigStore::new),
     );
     discovery.set_app_ports(InboundCapture::new(args.capture_inbound, &args.capture_inbound_ports));
-    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context), context.delegated_certs.clone()));
+    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context)));
     discovery.report_drain(context.drain.clone());
     discovery.set_requires_mesh(args.mesh);
     discovery.restore();

@@ -36,7 +36,7 @@ use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::APP_HEDGE_DELAY;
 use crate::tls::client_hello::TlsAlert;
 use crate::tls::read_hello::{HelloReadError, ReceivedHello, refuse};
-use crate::tls::{self, ALPN_CONTINUE};
+use crate::tls::{self, ALPN_CONTINUE, ALPN_TEST_CALL};
 use app_dialer::AppDialer;
 use connect_retry::{
     AttemptsFailed, BackendAttemptError, BackendAttempts, BackendFallback, LoadGuard, StopReason,
@@ -161,6 +161,7 @@ pub(crate) async fn terminate(
     let IncomingTls { stream, hello, from } = incoming;
     let connection = context.connections.begin(TrafficDirection::Inbound, service.service.as_ref(), from);
     record_target(&connection, service, hello.parsed.server_name.as_deref());
+    connection.update(|info| info.is_test_call = hello.parsed.offers(ALPN_TEST_CALL));
     if let Some(why) = expiry_message(&context.identity.current(), clock::now()) {
         let failure = ConnectFailure::new(CallFailureReason::Certificate, &why);
         connection.fail(ConnectionResult::Failed, why, &[failure]);

@@ -25,6 +25,7 @@ mod migration;
 mod passthrough;
 pub(crate) mod syn_check;
 pub(crate) mod test_call;
+mod test_observer;
 mod upstream;
 
 use crate::balance::retry::{ReplayState, RetryDecision};
@@ -89,6 +90,7 @@ pub(crate) async fn serve(
         choices: &port.choices,
         client: affinity_hash.map(|hash| CallAffinity::at_port(&port, hash)),
         delegated: None,
+        test: None,
     };
     proxy_opaque(&context, &mut client, &mut replay, &call, connection).await;
 }

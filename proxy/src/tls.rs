@@ -20,6 +20,8 @@ pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
 /// The protocol of endpoint discovery, at the server name of a gateway's probes.
 pub(crate) const ALPN_ENDPOINTS: &[u8] = b"sealane-endpoints/1";
+/// A hint with which a caller marks a test call, so that its request is not counted. No server selects this protocol.
+pub(crate) const ALPN_TEST_CALL: &[u8] = b"sealane-test-call";
 /// HTTP/2, which gRPC clients of foreign meshes require.
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 

@@ -37,7 +37,8 @@ Examples:
 
 The exit code is 1 if a check fails. Warnings and notes do not change it.
 
-To test a call, a proxy of the calling cluster connects as far as the application. It sends nothing, unless you give --http. \
+To test a call, a proxy of the calling cluster connects as far as the application, through its routes and policies. It sends \
+nothing, unless you give --http. The check also fails if the real callers of that cluster fail. \
 This needs the certificate of an administrator.";
 
 /// Arguments of `sealane check`.
@@ -71,16 +72,18 @@ pub struct CheckArgs {
 /// The options of a test call.
 #[derive(Debug, Clone, Args)]
 pub struct TestCallArgs {
-    /// The cluster to call [default: whichever the callers would reach].
+    /// The cluster to call, whatever routes and TrafficPolicies say [default: whichever the callers would reach].
     #[arg(long, value_name = "CLUSTER", requires = "service")]
     pub to: Option<ClusterName>,
     /// The service port. Required if the service has several ports.
     #[arg(long, value_name = "PORT", requires = "service")]
     pub port: Option<NonZeroU16>,
-    /// Also send an HTTP GET for this path, and check that the response is a success.
+    /// Also send an HTTP GET for this path, and check that the response is a success. A gRPC port gets the standard health
+    /// check instead.
     #[arg(long, value_name = "PATH", requires = "service")]
     pub http: Option<String>,
-    /// The pod whose sidecar makes the call [default: a pod in the service's namespace, or any other proxy].
+    /// The pod whose sidecar makes the call [default: a recent caller, or else a pod in the service's namespace, or any
+    /// other proxy].
     #[arg(long, value_name = "NAMESPACE/POD", requires = "service")]
     pub proxy: Option<String>,
 }

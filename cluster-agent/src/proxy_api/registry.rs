@@ -7,7 +7,7 @@ use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_proto::summary::v1::{Answer, Ask};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::{mpsc, watch};
 use tonic::Status as Refusal;
 
@@ -32,10 +32,16 @@ impl ProxyRegistry {
 
     /// Sends a query to the proxy of `pod`, or to any proxy that supports queries. A proxy without a pod is named by its
     /// identity or its address. The answer comes in parts, and is truncated if the last part has `more` set.
+    /// Without `pod`, the proxies with the `preferred` connection IDs come first.
     ///
     /// # Errors
     /// Fails if there is no such proxy, or its version does not support queries.
-    pub fn query(&self, pod: Option<&str>, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
+    pub fn query(
+        &self,
+        pod: Option<&str>,
+        preferred: &BTreeSet<u64>,
+        ask: Ask,
+    ) -> Result<mpsc::Receiver<Answer>, String> {
         let all = self.0.borrow().clone();
         let accepts_queries = |id: u64| self.1.accepts_queries(id);
         let Some(pod) = pod else {
@@ -47,7 +53,7 @@ impl ProxyRegistry {
             let best = all
                 .iter()
                 .filter(|(id, _)| accepts_queries(**id))
-                .min_by_key(|(_, proxy)| proxy.distance(namespace));
+                .min_by_key(|(id, proxy)| (!preferred.contains(id), proxy.distance(namespace)));
             let (id, _) =
                 best.ok_or("no proxy that supports diagnostic queries is connected to this agent")?;
             return self.1.send_query(*id, ask);

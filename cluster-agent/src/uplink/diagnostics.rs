@@ -11,6 +11,7 @@ use crate::route_queries::RouteQuerySources;
 use futures::stream::{self, StreamExt};
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
+use sealane_proto::convert::field;
 use sealane_proto::summary::v1::answer::Kind as Said;
 use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_proto::summary::v1::{Answer, Ask, LogLines, Logs};
@@ -46,6 +47,8 @@ pub struct QueryHandler {
     routes: Option<RouteQuerySources>,
     /// Knows the proxies of each service. `None` unless the cluster allows taps.
     taps: Option<ProxyStatsCollector>,
+    /// Knows the callers of each service, whose proxies make its test calls.
+    stats: ProxyStatsCollector,
     permits: Arc<Semaphore>,
 }
 
@@ -57,8 +60,15 @@ impl QueryHandler {
             proxies,
             routes: None,
             taps: None,
+            stats: ProxyStatsCollector::default(),
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
         }
+    }
+
+    /// Prefers the proxies of a service's callers for its test calls.
+    #[must_use]
+    pub fn with_callers(self, stats: ProxyStatsCollector) -> Self {
+        QueryHandler { stats, ..self }
     }
 
     /// Allows taps if `stats` is set.
@@ -154,7 +164,12 @@ impl QueryHandler {
         reply: &mpsc::Sender<Answer>,
     ) -> Result<(), ReceiverClosed> {
         let number = ask.number;
-        let why = match self.proxies.query(proxy, ask) {
+        let service = match &ask.kind {
+            Some(Asked::Call(call)) => field::required(call.service.clone(), "service").ok(),
+            _ => None,
+        };
+        let callers = service.map(|service| self.stats.callers_of(&service)).unwrap_or_default();
+        let why = match self.proxies.query(proxy, &callers, ask) {
             Err(why) => why,
             Ok(mut answers) => {
                 match relay(&mut answers, Instant::now() + PROXY_QUERY_TIMEOUT, reply).await? {

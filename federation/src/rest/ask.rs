@@ -3,6 +3,7 @@
 
 use super::ApiErrorResponse;
 use super::auth::Administrator;
+use super::pod_names::{EndpointRef, PodNames};
 use crate::context::ServerContext;
 use crate::summaries::AgentQueryError;
 use axum::body::Body;
@@ -16,7 +17,8 @@ use futures::StreamExt;
 use sealane_api as api;
 use sealane_api::ErrorCode;
 use sealane_api::ask::{
-    AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestCallFailureReason, TestedCall,
+    AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestCallFailureReason, TestCallPath,
+    TestedCall,
 };
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::ClusterId;
@@ -133,18 +135,18 @@ async fn stream_response(
     answers: ReceiverStream<Result<pb::Answer, Status>>,
     to: &ResponsePartSender,
 ) -> Option<()> {
-    let Some(Asked::Logs(logs)) = &ask.kind else { return relay(answers, None, to).await.map(drop) };
+    let Some(Asked::Logs(logs)) = &ask.kind else { return relay(serving, answers, None, to).await.map(drop) };
     if logs.program != ALL_PROGRAMS {
-        return relay(answers, Some(&logs.program), to).await.map(drop);
+        return relay(serving, answers, Some(&logs.program), to).await.map(drop);
     }
-    let received = relay(answers, None, to).await?;
+    let received = relay(serving, answers, None, to).await?;
     let collected = serving.summaries.collect().await;
     let summary = collected.clusters.get(&cluster).and_then(|observation| observation.summary.as_ref());
     for proxy in summary.map(|(summary, _)| proxies_without_logs(summary, &received)).unwrap_or_default() {
         let question = pb::Logs { program: proxy.clone(), lines: logs.lines };
         let ask = pb::Ask { kind: Some(Asked::Logs(question)), ..ask.clone() };
         match serving.summaries.ask(cluster, ask).await {
-            Ok(answers) => drop(relay(answers, Some(&proxy), to).await?),
+            Ok(answers) => drop(relay(serving, answers, Some(&proxy), to).await?),
             Err(error) => {
                 let silent = Some(error.to_string());
                 let part = AnswerPart::Logs(LogPart { program: proxy, lines: Vec::new(), silent });
@@ -174,6 +176,7 @@ fn proxies_without_logs(summary: &ClusterHealthSummary, received: &BTreeSet<Stri
 
 /// Relays one response and returns the program names in it. `None` if the client has disconnected.
 async fn relay(
+    serving: &ServerContext,
     mut answers: ReceiverStream<Result<pb::Answer, Status>>,
     program: Option<&str>,
     to: &ResponsePartSender,
@@ -184,6 +187,9 @@ async fn relay(
             Ok(answer) => answer.kind.map_or_else(unknown, from_wire),
             Err(status) => AnswerPart::Refused(status.message().to_owned()),
         };
+        if let AnswerPart::Hops(TestedCall { path: Some(path), .. }) = &mut part {
+            path.pod = pod_name(serving, path).await;
+        }
         if let AnswerPart::Logs(log) = &mut part {
             if let Some(program) = program {
                 program.clone_into(&mut log.program);
@@ -193,6 +199,14 @@ async fn relay(
         to.send(Ok(line(&part))).await.ok()?;
     }
     Some(received)
+}
+
+/// The pod that a test call went to, if its cluster's agent can name it.
+async fn pod_name(serving: &ServerContext, path: &TestCallPath) -> Option<String> {
+    let (cluster, endpoint) = path.cluster.as_ref().zip(path.endpoint.as_ref())?;
+    let mut names = PodNames::default();
+    names.resolve(serving, vec![EndpointRef { cluster: cluster.clone(), endpoint: endpoint.clone() }]).await;
+    names.get(cluster, endpoint).map(str::to_owned)
 }
 
 /// The placeholder for a response kind unknown to this version.
@@ -245,7 +259,7 @@ fn describe_query(kind: &Asked) -> String {
 fn from_wire(reply: Said) -> AnswerPart {
     let stated = |text: String| Some(text).filter(|text| !text.is_empty());
     match reply {
-        Said::Hops(pb::Hops { proxy, hops, failure_reason }) => {
+        Said::Hops(pb::Hops { proxy, hops, failure_reason, path }) => {
             let hop = |hop: pb::Hop| Hop {
                 name: hop.name,
                 at: hop.at,
@@ -256,6 +270,18 @@ fn from_wire(reply: Said) -> AnswerPart {
                 proxy,
                 hops: hops.into_iter().map(hop).collect(),
                 failure_reason: failure_reason_from_wire(failure_reason),
+                path: path.map(|path| {
+                    Box::new(TestCallPath {
+                        route: stated(path.route),
+                        policy: stated(path.policy),
+                        backend: stated(path.backend),
+                        cluster: stated(path.cluster),
+                        endpoint: stated(path.endpoint),
+                        pod: None,
+                        status: path.status,
+                        grpc_status: path.grpc_status,
+                    })
+                }),
             })
         }
         Said::Logs(pb::LogLines { lines, program, silent }) => {
@@ -276,6 +302,7 @@ fn failure_reason_from_wire(number: i32) -> Option<TestCallFailureReason> {
         Ok(Wire::WrongPeerIdentity) => TestCallFailureReason::WrongPeerIdentity,
         Ok(Wire::CallerDenied) => TestCallFailureReason::CallerDenied,
         Ok(Wire::RateLimited) => TestCallFailureReason::RateLimited,
+        Ok(Wire::CallingProxyError) => TestCallFailureReason::CallingProxyError,
         Ok(Wire::Other) | Err(_) => TestCallFailureReason::Other,
     })
 }

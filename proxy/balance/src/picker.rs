@@ -31,13 +31,22 @@ pub struct PickRequest<'a> {
     pub tried: &'a [u64],
     /// Whether failed requests may move traffic to another cluster.
     pub fails_over: bool,
+    /// Whether the attempt may probe an ejected pod, or be part of a trial. Both need its outcome to be recorded.
+    pub may_probe: bool,
     /// Whether the pod at a position can be connected to.
     pub is_reachable: &'a dyn Fn(usize) -> bool,
 }
 
 impl Default for PickRequest<'_> {
     fn default() -> Self {
-        PickRequest { key: None, session_pod: None, tried: &[], fails_over: true, is_reachable: &|_| true }
+        PickRequest {
+            key: None,
+            session_pod: None,
+            tried: &[],
+            fails_over: true,
+            may_probe: true,
+            is_reachable: &|_| true,
+        }
     }
 }
 
@@ -85,7 +94,7 @@ impl<'a> Picker<'a> {
             self.request.key,
             self.request.session_pod == Some(first.id),
         );
-        if let Some(share) = share
+        if let Some(share) = share.filter(|_| self.request.may_probe)
             && let Some(other) = self.trial_pod(&first.locality, &is_allowed, random)
         {
             let draw = TrialDraw { share, is_diverted: random.random_bool(share) };
@@ -101,7 +110,7 @@ impl<'a> Picker<'a> {
             health: Arc::clone(&self.balancer.health),
             pod: Arc::clone(&pod.state),
             locality: Arc::clone(&pod.locality.state),
-            kind: self.claim(pod),
+            kind: if self.request.may_probe { self.claim(pod) } else { AttemptKind::Regular },
             trial,
             key: self.request.key,
             began: self.stats.sequence,
@@ -122,11 +131,15 @@ impl<'a> Picker<'a> {
     }
 
     fn pod_admission(&self, pod: &Pod) -> Admission {
-        lock(&pod.state).admission(self.stats, self.request.key, self.roll, self.now)
+        self.restrict(lock(&pod.state).admission(self.stats, self.request.key, self.roll, self.now))
+    }
+
+    fn restrict(&self, admission: Admission) -> Admission {
+        if admission == Admission::Probe && !self.request.may_probe { Admission::Avoided } else { admission }
     }
 
     fn admits(&self, locality: &Locality, roll: f64) -> bool {
-        lock(&locality.state).admission(self.stats, roll, self.now) != Admission::Avoided
+        self.restrict(lock(&locality.state).admission(self.stats, roll, self.now)) != Admission::Avoided
     }
 
     /// Classifies an attempt at this pod. If it is a probe, starts the backoff for the next one.
@@ -303,6 +316,21 @@ mod tests {
         for pod in 0..4 {
             let request = PickRequest { key: Some(7), session_pod: Some(pod), ..PickRequest::default() };
             assert_eq!(balancer.pick(request, 0, random).unwrap().position as u64, pod);
+        }
+    }
+
+    #[test]
+    fn attempt_that_may_not_probe_avoids_an_ejected_pod() {
+        let (balancer, random) = (four_pods(false), &mut SmallRng::seed_from_u64(1));
+        for now in 0..200 {
+            let attempt = balancer.pick(PickRequest::default(), now, random).unwrap();
+            let outcome = if attempt.position == 0 { Outcome::ApplicationFailure } else { Outcome::Success };
+            attempt.end(outcome, Some(1), now);
+        }
+        for may_probe in [false, true] {
+            let request = PickRequest { may_probe, ..PickRequest::default() };
+            let is_picked = (0..500).any(|_| balancer.pick(request, 60_000, random).unwrap().position == 0);
+            assert_eq!(is_picked, may_probe);
         }
     }
 

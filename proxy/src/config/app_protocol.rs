@@ -26,6 +26,27 @@ pub(crate) fn declared(port: &Port) -> AppProtocol {
     }
 }
 
+/// What the clients of a port are expected to speak. A test request imitates them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestProtocol {
+    Http1,
+    Http2,
+    Grpc,
+}
+
+impl RequestProtocol {
+    pub(crate) fn of(port: &Port) -> Self {
+        let name = port.name.as_str();
+        match port.app_protocol.as_deref() {
+            Some(declared) if declared.eq_ignore_ascii_case("grpc") => RequestProtocol::Grpc,
+            None if name.starts_with("grpc-web") => RequestProtocol::Http1,
+            _ if !port.is_http2() => RequestProtocol::Http1,
+            _ if name.starts_with("grpc") => RequestProtocol::Grpc,
+            _ => RequestProtocol::Http2,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

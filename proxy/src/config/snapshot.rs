@@ -17,7 +17,7 @@ use crate::authz::rate_limit::RateLimit;
 use crate::balance::client_affinity::ClientAffinity;
 use crate::balance::picker::CandidateState;
 use crate::balance::{EndpointHealth, PreauthLimiter};
-use crate::config::app_protocol::AppProtocol;
+use crate::config::app_protocol::{AppProtocol, RequestProtocol};
 use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
@@ -123,6 +123,8 @@ pub(crate) struct OutboundConfig {
 pub(crate) struct OutboundPort {
     /// How this proxy handles connections to the port.
     pub(crate) protocol: AppProtocol,
+    /// For the port of an import: the protocol of a test request.
+    pub(crate) request_protocol: RequestProtocol,
     /// The candidates, ordered by priority.
     pub(crate) choices: Vec<Arc<UpstreamChoice>>,
     /// For each endpoint with its own gateway port, the upstream choices that reach only that endpoint.
@@ -149,6 +151,7 @@ impl OutboundPort {
         let (endpoints, balancer, by_cluster) = Default::default();
         OutboundPort {
             protocol,
+            request_protocol: RequestProtocol::Http1,
             choices,
             endpoints,
             balancer,
@@ -189,7 +192,7 @@ impl OutboundPort {
     }
 
     /// The view of the port that has only one cluster's candidates.
-    fn of_cluster(&self, cluster: &ClusterName) -> Arc<Self> {
+    pub(crate) fn of_cluster(&self, cluster: &ClusterName) -> Arc<Self> {
         // Ignore poisoning: no update under this lock can be left half done.
         let mut views = self.by_cluster.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(views.entry(cluster.clone()).or_insert_with(|| {

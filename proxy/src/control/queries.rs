@@ -4,8 +4,7 @@
 //! reach only imports, which local applications can call too.
 
 use crate::context::ProxyContext;
-use crate::identity::DelegatedCertCache;
-use crate::outbound::test_call::{self, TestCallRequest, TestCallTrace};
+use crate::outbound::test_call::{self, TestCallRequest};
 use crate::telemetry::sinks::tap::TooManyTaps;
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
@@ -15,14 +14,10 @@ use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_proto::summary::v1::{Answer, Ask, Call};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
 
 /// The maximum number of concurrent diagnostic queries. Further ones are refused.
 const MAX_CONCURRENT_QUERIES: usize = 4;
-/// Total timeout of a test call. The agent's timeout is slightly longer.
-const TEST_CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum length of a test call's HTTP path.
 const MAX_PATH_LEN: usize = 1024;
 
@@ -36,7 +31,7 @@ enum QueryError {
     #[error("invalid query: {0}")]
     Invalid(#[from] sealane_proto::InvalidMessage),
     #[error(
-        "the request path is valid only if it begins with `/`, has at most {MAX_PATH_LEN} characters and contains no spaces: \
+        "the request path is valid only if it begins with `/`, has at most {MAX_PATH_LEN} characters and is valid in a URL: \
          percent-encode other characters, as in %20"
     )]
     Path,
@@ -48,8 +43,6 @@ enum QueryError {
 #[derive(Clone)]
 pub(crate) struct ProxyQueryHandler {
     context: Arc<ProxyContext>,
-    /// In a gateway: the cache of delegated certificates, for test calls on behalf of pods without a proxy.
-    delegated_certs: Option<Arc<DelegatedCertCache>>,
     permits: Arc<Semaphore>,
 }
 
@@ -61,12 +54,8 @@ impl fmt::Debug for ProxyQueryHandler {
 
 impl ProxyQueryHandler {
     /// Creates the handler for diagnostic queries.
-    pub(crate) fn new(context: Arc<ProxyContext>, delegated_certs: Option<Arc<DelegatedCertCache>>) -> Self {
-        ProxyQueryHandler {
-            context,
-            delegated_certs,
-            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
-        }
+    pub(crate) fn new(context: Arc<ProxyContext>) -> Self {
+        ProxyQueryHandler { context, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)) }
     }
 
     /// Handles a query in the background. The response has one or more parts, which are dropped if the receiver is closed.
@@ -100,7 +89,8 @@ impl ProxyQueryHandler {
             Some(Asked::Call(call)) => {
                 let request = parse(call)?;
                 tracing::info!(by, service = %request.service, http = request.http_path, "test call requested");
-                vec![self.call(number, &request).await]
+                let hops = test_call::call(&self.context, &request).await;
+                vec![Answer { number, more: false, kind: Some(Said::Hops(hops)) }]
             }
             Some(Asked::Tap(mut tap)) => {
                 let service = field::required(tap.service.take(), "service")?;
@@ -109,16 +99,6 @@ impl ProxyQueryHandler {
             }
             Some(Asked::Routes(_)) | None => return Err(QueryError::Unsupported),
         })
-    }
-
-    async fn call(&self, number: u64, request: &TestCallRequest) -> Answer {
-        let mut trail = TestCallTrace::new();
-        let calling = test_call::call(&self.context, self.delegated_certs.as_ref(), request, &mut trail);
-        if timeout(TEST_CALL_TIMEOUT, calling).await.is_err() {
-            trail.failed("time", "", format!("the call timed out after {} s", TEST_CALL_TIMEOUT.as_secs()));
-        }
-        let proxy = self.context.identity.current().spiffe_id.to_string();
-        Answer { number, more: false, kind: Some(Said::Hops(trail.into_reply(proxy))) }
     }
 }
 
@@ -133,6 +113,7 @@ fn parse(call: Call) -> Result<TestCallRequest, QueryError> {
         path.starts_with('/')
             && path.len() <= MAX_PATH_LEN
             && path.bytes().all(|byte| byte.is_ascii_graphic())
+            && path.parse::<http::Uri>().is_ok()
     };
     if http_path.as_ref().is_some_and(|path| !is_path(path)) {
         return Err(QueryError::Path);
@@ -154,7 +135,9 @@ mod tests {
     #[test]
     fn invalid_http_path_is_rejected() {
         assert_eq!(parse(call(Some("/a?b=%20"))).unwrap().http_path.as_deref(), Some("/a?b=%20"));
-        for path in ["", "a", "/a b", "/a\r\nHost: other", "/ü", &format!("/{}", "a".repeat(MAX_PATH_LEN))] {
+        for path in
+            ["", "a", "/a b", "/a<b", "/a\r\nHost: other", "/ü", &format!("/{}", "a".repeat(MAX_PATH_LEN))]
+        {
             assert!(parse(call(Some(path))).unwrap_err().to_string().contains("begins with `/`"), "{path}");
         }
         assert!(parse(Call { port: Some(0), ..call(None) }).unwrap_err().to_string().contains("port"));
@@ -164,7 +147,7 @@ mod tests {
     #[tokio::test]
     async fn each_query_is_answered_or_refused() {
         let chain = ProxyChain::to(echo_at_end().await).await;
-        let answers = ProxyQueryHandler::new(Arc::clone(&chain.client.context), None);
+        let answers = ProxyQueryHandler::new(Arc::clone(&chain.client.context));
         let ask = async |kind: Option<Asked>| {
             let (reply, mut replies) = mpsc::channel(1);
             answers.handle(Ask { number: 7, by: "ann".to_owned(), kind }, reply);

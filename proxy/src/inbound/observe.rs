@@ -36,6 +36,7 @@ struct InboundRecorder {
     /// The caller's cluster and identity; `None` for a plaintext caller.
     caller: Option<(ClusterName, SpiffeId)>,
     is_foreign: bool,
+    is_test_call: bool,
     application: SocketAddr,
     access: Option<Arc<PodAccess>>,
     /// `None` if the proxy applies no filters to the port's requests.
@@ -102,7 +103,9 @@ impl RequestRecorder for InboundRecorder {
         if self.metrics.sinks.counts_requests() && self.caller.is_some() {
             let sample = RequestSample { status, duration, time_to_head, retries: 0 };
             let pod = PodAttempt { backend: &self.requests.service, address: self.application.ip(), sample };
-            self.requests.record(&mut self.position, labels, &sample, Some(pod));
+            if !self.is_test_call {
+                self.requests.record(&mut self.position, labels, &sample, Some(pod));
+            }
             if status.outcome == Outcome::Cancelled {
                 self.hang_exemption.apply();
             }
@@ -160,6 +163,7 @@ impl<'a, S> ObservedStream<'a, S> {
                     position: None,
                     caller,
                     is_foreign: info.is_foreign,
+                    is_test_call: info.is_test_call,
                     application,
                     access: info.access.clone(),
                     audited,

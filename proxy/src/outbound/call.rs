@@ -1,6 +1,7 @@
 //! Who makes an outbound call, and with which identity. A gateway calls for pods without a proxy, with delegated certificates.
 
 use super::migration;
+use super::test_observer::TestCallObserver;
 use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
@@ -31,6 +32,8 @@ pub(crate) struct OutboundCall<'a> {
     pub(crate) client: Option<CallAffinity>,
     /// The pod for which a gateway calls. `None` in a sidecar.
     pub(crate) delegated: Option<DelegatedCaller>,
+    /// Set for a test call, which ejects nothing.
+    pub(crate) test: Option<&'a TestCallObserver>,
 }
 
 /// How a connection with affinity picks its candidate.

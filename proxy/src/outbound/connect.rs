@@ -27,7 +27,6 @@ use sealane_trust::tls::TlsIdentity;
 use std::fmt::Write as _;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// The retry limit: the maximum number of connect attempts for one outbound connection.
@@ -43,28 +42,14 @@ pub(super) struct ConnectAttempts<'a> {
     count: usize,
     /// The start time of the attempt that connected last.
     pub(super) began: u64,
-    pub(super) deadline: Instant,
-    /// The timeout for one candidate.
-    pub(super) candidate_timeout: Duration,
+    deadline: Instant,
     pub(super) reasons: String,
     pub(super) failures: Vec<ConnectFailure>,
-    /// The first failed attempt, for the report of a test call.
-    pub(super) first_failure: Option<Box<FailedAttempt<'a>>>,
-    /// The TCP connect time of the successful attempt.
-    pub(super) connect_time: Duration,
     /// Whether a pooled session refused the stream. Other pooled sessions may be just as stale, so the next attempt opens a
     /// new session.
     pub(super) needs_new_session: bool,
     /// The candidate and the gateway slot to try first, as picked by the request load balancer.
     pub(super) preferred: Option<(usize, u16)>,
-}
-
-/// A failed attempt to reach a candidate.
-pub(super) struct FailedAttempt<'a> {
-    pub(super) choice: &'a UpstreamChoice,
-    pub(super) dial: &'a DialConfig,
-    pub(super) error: DialError,
-    pub(super) took: Duration,
 }
 
 /// An upstream candidate that has a valid dial configuration.
@@ -119,11 +104,8 @@ impl<'a> ConnectAttempts<'a> {
             count: 0,
             began: 0,
             deadline: Instant::now() + CALL_TIMEOUT,
-            candidate_timeout: CANDIDATE_TIMEOUT,
             reasons,
             failures,
-            first_failure: None,
-            connect_time: Duration::ZERO,
             needs_new_session: false,
             preferred: None,
         }
@@ -142,7 +124,6 @@ impl<'a> ConnectAttempts<'a> {
             // Box the future, so that an open connection does not keep the memory for its connect attempts.
             prepared => Box::pin(self.race(context, connection, candidate, prepared)).await?,
         };
-        self.connect_time = opened.connect_time;
         record_upstream(connection, choice, self.call.identity(context), &opened.reached);
         if let UpstreamRoute::ClusterIp(address) = choice.via {
             let reason = "the agent is unreachable, and no cached endpoint responds";
@@ -221,6 +202,14 @@ impl<'a> ConnectAttempts<'a> {
                 HedgeEvent::Finished(winner, Ok(opened)) => {
                     attempts.cancel().for_each(|loser| self.cancelled(context, &loser, &winner));
                     self.began = winner.started_ms;
+                    if let Some(test) = self.call.test {
+                        test.connected(
+                            winner.key.0.choice,
+                            &opened.reached,
+                            opened.connect_time,
+                            winner.elapsed(),
+                        );
+                    }
                     return Some((opened, winner.key.0));
                 }
                 HedgeEvent::Finished(attempt, Err(OutboundAttemptError::Stream(error))) => {
@@ -287,8 +276,9 @@ impl<'a> ConnectAttempts<'a> {
     }
 
     fn deadline_for(&self, choice: &UpstreamChoice) -> Instant {
-        let timeout =
-            if choice.health.is_silent() { SILENT_CANDIDATE_TIMEOUT } else { self.candidate_timeout };
+        // A person waits for a test call, so it gives up on a busy endpoint as soon as on a silent one.
+        let is_short = choice.health.is_silent() || self.call.test.is_some();
+        let timeout = if is_short { SILENT_CANDIDATE_TIMEOUT } else { CANDIDATE_TIMEOUT };
         self.deadline.min(Instant::now() + timeout)
     }
 
@@ -304,6 +294,9 @@ impl<'a> ConnectAttempts<'a> {
         self.tried[index] = index == winner.key.0.index;
         if kind == AttemptKind::Handshake && index != winner.key.0.index && loser.is_overtaken_by(winner) {
             let why = "another candidate responded first";
+            if let Some(test) = self.call.test {
+                return test.overtaken(choice, why);
+            }
             self.eject(context, loser, why);
             // The gateway or only the endpoint may be unresponsive. A background probe of each tells which.
             if !choice.is_same_gateway(winner.key.0.choice) {
@@ -318,10 +311,10 @@ impl<'a> ConnectAttempts<'a> {
     }
 
     fn dial_failed(&mut self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, error: DialError) {
-        let DialCandidate { choice, dial, .. } = attempt.key.0;
+        let DialCandidate { choice, .. } = attempt.key.0;
         let why = describe_dial_error(&error, &choice.via);
         let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
-        if !error.is_local_exhaustion() && !had_no_time {
+        if !error.is_local_exhaustion() && !had_no_time && self.call.test.is_none() {
             match choice.health.gateway() {
                 Some(_) if error.is_unreachable() => self.eject_gateway(context, attempt, &why),
                 gateway => {
@@ -336,8 +329,9 @@ impl<'a> ConnectAttempts<'a> {
             &why,
             ConnectFailure { message: why.clone(), ..ConnectFailure::from_dial_error(&error) },
         );
-        self.first_failure
-            .get_or_insert_with(|| Box::new(FailedAttempt { choice, dial, error, took: attempt.elapsed() }));
+        if let Some(test) = self.call.test {
+            test.dial_failed(choice, &error, attempt.elapsed());
+        }
     }
 
     /// Ejects the candidate of a failed attempt. If the attempt was slow, only a background probe tries the candidate again.

@@ -17,11 +17,13 @@ mod policy;
 mod reachability;
 mod recorder;
 mod selector;
+pub(super) mod test_client;
 pub(crate) mod transport;
 mod upstream;
 
 use super::CONNECTION_LIMIT_MESSAGE;
 use super::call::{DelegatedCaller, client_hash};
+use super::test_observer::TestCallObserver;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
@@ -54,6 +56,8 @@ struct HttpClient<'a> {
     service: ServiceKey,
     metrics: Arc<ServiceRequests>,
     delegated: Option<Arc<DelegatedClient>>,
+    /// Set for a test call. It gets the events instead of the metrics and the balancer.
+    test: Option<Arc<TestCallObserver>>,
 }
 
 impl HttpClient<'_> {
@@ -119,6 +123,7 @@ pub(crate) async fn serve(
         metrics: requests.edges.service(ConnectionSide::Calling, &service),
         service,
         delegated,
+        test: None,
     };
     let dispatch = || OutboundDispatch::new(&client).unless_reassigned();
     let limits = client.limits();

@@ -18,6 +18,7 @@ use crate::session::{MAX_SESSION_AGE, PoolRules};
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::timeouts::{ADDRESS_HEDGE_DELAY, HANDSHAKE_TIMEOUT};
+use crate::tls::ALPN;
 use crate::tls::client::{self, DialError, Dialer};
 use crate::tls::server::MultiplexMode;
 use sealane_core::model::endpoint::GatewayHost;
@@ -164,7 +165,9 @@ pub(super) async fn prepare(
         let PoolCheckout { permit: stream_permit, lease } = match policy {
             PoolPolicy::Bypass(slot) => dial.pool.checkout_new(&pool_key, rules, slot),
             PoolPolicy::Reuse | PoolPolicy::ReuseSlot(_)
-                if sharing == SessionSharing::Never || context.memory_budget.under_outbound_pressure() =>
+                if sharing == SessionSharing::Never
+                    || call.test.is_some()
+                    || context.memory_budget.under_outbound_pressure() =>
             {
                 dial.pool.checkout_new(&pool_key, rules, None)
             }
@@ -237,7 +240,9 @@ pub(super) async fn connect(
     let (stream, reached, connect_time) = avoid_slot_while_slow(lease.as_ref(), reaching).await?;
     let multiplex_mode =
         if client::is_session(&stream) { MultiplexMode::Sessions } else { MultiplexMode::Dedicated };
-    dial.pool.record_negotiated(multiplex_mode);
+    if call.test.is_none() {
+        dial.pool.record_negotiated(multiplex_mode);
+    }
     if multiplex_mode == MultiplexMode::Dedicated {
         return Ok(OpenedUpstream {
             upstream: Upstream::Dedicated(Box::new(stream)),
@@ -333,6 +338,10 @@ async fn dial_with_slot(
         || !dial.pool.has_room(&pool_key(context, call.delegated.as_ref()))
     {
         dialer.tls = client::without_sessions(&dialer.tls);
+    }
+    // A foreign mesh is offered only the protocols that it expects.
+    if call.test.is_some() && dialer.tls.alpn_protocols.iter().any(|protocol| protocol == ALPN) {
+        dialer.tls = client::for_test_call(&dialer.tls);
     }
     if let (Some(slot), ServerName::Service(target)) = (slot, &mtls.target)
         && let target = slot_target(target, slot)

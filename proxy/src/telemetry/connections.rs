@@ -113,6 +113,9 @@ pub(crate) struct ConnectionInfo {
     pub(crate) cluster: Option<ClusterName>,
     /// Whether an inbound caller is of a foreign mesh, whose name is then in `cluster`.
     pub(crate) is_foreign: bool,
+    /// Whether an inbound caller marked the connection as a test call. That affects only the request counts: policies, their
+    /// audit, taps and the access log ignore it.
+    pub(crate) is_test_call: bool,
     /// The kind of path that the connection takes.
     pub(crate) route: Option<ConnectionPath>,
     /// The upstream address.

@@ -8,7 +8,7 @@ use crate::timeouts::{
     ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, HANDSHAKE_TIMEOUT, PROXY_CONNECT_TIMEOUT,
 };
 use crate::tls::expected_peer::TlsTerminator;
-use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_ENDPOINTS, ALPN_SESSION, alert_of, error_text};
+use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_ENDPOINTS, ALPN_SESSION, ALPN_TEST_CALL, alert_of, error_text};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use sealane_core::identity::SpiffeId;
@@ -60,6 +60,13 @@ pub(crate) fn with_identity(
 pub(crate) fn without_sessions(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
+    Arc::new(config)
+}
+
+/// Copies a client configuration for a test call. Its hint applies to the whole connection, so it offers no session.
+pub(crate) fn for_test_call(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
+    let mut config = Arc::unwrap_or_clone(without_sessions(config));
+    config.alpn_protocols.push(ALPN_TEST_CALL.to_vec());
     Arc::new(config)
 }
 

@@ -39,6 +39,7 @@ fn failing_requests_show_in_stat_tap_status_and_the_access_log() {
             ensure!(lines.iter().all(|line| line["status"] != 200), "{log}");
         }
         check_verdicts(lab, &mesh).await?;
+        check_test_requests(lab, &mesh).await?;
         check_tap_rights(lab, &mut mesh).await
     });
 }
@@ -84,6 +85,30 @@ async fn check_verdicts(lab: &LocalLab, mesh: &ObservedMesh) -> Result<()> {
         Ok(!details.points.is_empty())
     })
     .await?;
+    Ok(())
+}
+
+/// A test request follows the route. One that passes does not hide that the callers fail.
+async fn check_test_requests(lab: &LocalLab, mesh: &ObservedMesh) -> Result<()> {
+    for (path, answer, verdict) in [
+        (
+            "/flaky",
+            "HTTP/1.1 200 OK (attempt 2)",
+            "the test request passed, but callers of this service fail",
+        ),
+        ("/broken", "the application answered HTTP/1.1 500", "the request failed"),
+    ] {
+        let (is_success, text) =
+            mesh.run(lab, &["check", "shop/cart", "--from", "east", "--http", path]).await?;
+        let expected = [
+            "HTTPRoute shop/cart rules[0]",
+            "pod shop/cart-1 in west",
+            "requests from east",
+            answer,
+            verdict,
+        ];
+        ensure!(!is_success && expected.iter().all(|part| text.contains(part)), "{text}");
+    }
     Ok(())
 }
 

@@ -65,6 +65,7 @@ impl SnapshotBuilder {
             let mut outbound = OutboundPort::new(protocol, choices);
             outbound.cluster_groups = self.cluster_groups(item, &outbound.choices);
             outbound.endpoints = endpoints;
+            outbound.request_protocol = app_protocol::RequestProtocol::of(port);
             let import = ImportPort { service: item.import.service.clone(), port: port.port };
             outbound.health = self.port_health(OutboundDestination::Import(import));
             routing.iter().for_each(|routing| routing.apply(port, &mut outbound));

@@ -49,6 +49,7 @@ pub(super) struct PolicyEnforcer {
     /// Set if the caller counts as the kubelet, to which no policy applies.
     pub(super) probe: Option<ProbeProtocol>,
     pub(super) audited: Arc<AuditedRequests>,
+    is_test_call: bool,
     own_identity: OnceLock<String>,
     state: Mutex<EnforcerState>,
 }
@@ -137,6 +138,7 @@ impl PolicyEnforcer {
             from,
             probe: None,
             audited: Arc::default(),
+            is_test_call: info.is_test_call,
             own_identity: OnceLock::new(),
             state: Mutex::default(),
         };
@@ -255,7 +257,7 @@ impl PolicyEnforcer {
     /// Counts an error response of the proxy to this caller.
     pub(super) fn record_error(&self, error: &ProxyError) {
         let caller = match self.identity() {
-            _ if self.probe.is_some() => return,
+            _ if self.probe.is_some() || self.is_test_call => return,
             Some(identity) => RefusedCaller::Mtls { identity, service: self.service.as_ref() },
             None => RefusedCaller::Plaintext { from: self.from, port: self.application.port() },
         };

@@ -5,13 +5,13 @@
 
 use super::error::{InvalidProbe, ProbeFailure};
 use super::insecure_tls;
+use crate::grpc_health::{self, SERVING};
 use crate::tls::client::connect;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Request, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Full, Limited};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use prost::Message;
 use sealane_trust::sha256;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
@@ -99,23 +99,6 @@ struct GrpcProbe {
     port: NonZeroU16,
     service: Option<String>,
 }
-
-/// The request of `grpc.health.v1`.
-#[derive(Clone, PartialEq, Message)]
-struct HealthCheckRequest {
-    #[prost(string, tag = "1")]
-    service: String,
-}
-
-/// The response of `grpc.health.v1`.
-#[derive(Clone, PartialEq, Message)]
-struct HealthCheckResponse {
-    #[prost(int32, tag = "1")]
-    status: i32,
-}
-
-/// The status of a healthy service.
-const SERVING: i32 = 1;
 
 impl FromStr for AppProbe {
     type Err = InvalidProbe;
@@ -259,12 +242,8 @@ where
 
 impl GrpcProbe {
     async fn run(&self, pod: IpAddr) -> Result<(), ProbeFailure> {
-        let message = HealthCheckRequest { service: self.service.clone().unwrap_or_default() };
         let address = SocketAddr::new(pod, self.port.get());
-        let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
-            .header(header::CONTENT_TYPE, "application/grpc")
-            .header(header::TE, "trailers")
-            .body(Full::new(framed(&message)))?;
+        let request = grpc_health::request(address, self.service.clone().unwrap_or_default())?;
         let stream = TokioIo::new(connect_to_app(pod, self.port).await?);
         let handshake = http2::handshake(TokioExecutor::new(), stream).await;
         let (mut sender, connection) = handshake?;
@@ -272,7 +251,7 @@ impl GrpcProbe {
             let response = sender.send_request(request).await?;
             let body = Limited::new(response.into_body(), MAX_HEALTH_RESPONSE_SIZE).collect().await;
             let body = body.map_err(ProbeFailure::HealthResponse)?;
-            Ok(health(&body.to_bytes()))
+            Ok(grpc_health::serving_status(&body.to_bytes()))
         };
         match drive_connection(answer, connection).await? {
             Some(SERVING) => Ok(()),
@@ -280,20 +259,6 @@ impl GrpcProbe {
             None => Err(ProbeFailure::NoHealthService),
         }
     }
-}
-
-/// Frames a gRPC message: uncompressed, with a length prefix.
-fn framed(message: &HealthCheckRequest) -> Bytes {
-    let message = message.encode_to_vec();
-    // The gRPC request is built from a command-line argument, so its length fits in 32 bits.
-    let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
-    [&[0u8][..], &length, &message].concat().into()
-}
-
-/// The status in a response; `None` if there is none, as for an unknown service.
-fn health(answer: &[u8]) -> Option<i32> {
-    let (_, message) = answer.split_at_checked(5)?;
-    HealthCheckResponse::decode(message).ok().map(|response| response.status)
 }
 
 /// Awaits a response while driving its connection, which may end before the response is read.

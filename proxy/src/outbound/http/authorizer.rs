@@ -81,6 +81,7 @@ impl AuthorizerClient<'_> {
             service,
             metrics,
             delegated,
+            test: None,
         };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;

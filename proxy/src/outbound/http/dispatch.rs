@@ -76,12 +76,17 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
     fn record(&mut self, event: RequestEvent<'_>) {
         if let Some(attempt) = self.attempts.observe(event) {
             self.end_attempt(&attempt);
-            self.recorder.end_attempt(self.client, &self.selector, &attempt.record);
+            if self.client.test.is_none() {
+                self.recorder.end_attempt(self.client, &self.selector, &attempt.record);
+            }
         }
         if let (RequestEvent::ClientClosed, Some(policy)) = (event, &mut self.selector.policy) {
             policy.on_client_closed();
         }
-        self.recorder.record(self.client, &self.selector, event);
+        match &self.client.test {
+            Some(test) => test.record(event),
+            None => self.recorder.record(self.client, &self.selector, event),
+        }
     }
 
     fn allows_repeat(&self) -> bool {
@@ -110,6 +115,9 @@ impl Drop for OutboundDispatch<'_> {
     fn drop(&mut self) {
         let last = self.attempts.end();
         self.end_attempt(&last);
-        self.recorder.end(self.client, &self.selector, &last.record);
+        match &self.client.test {
+            Some(test) => test.end(self.recorder.rule.take(), self.selector.backend.take(), last.record),
+            None => self.recorder.end(self.client, &self.selector, &last.record),
+        }
     }
 }

@@ -12,8 +12,11 @@ use tokio::sync::Semaphore;
 /// Limits the mirrored requests in flight. Further ones are dropped.
 static MIRRORS: Semaphore = Semaphore::const_new(1024);
 
-/// Starts the task of a mirror; `None` if the mirror is dropped.
+/// Starts the task of a mirror; `None` if the mirror is dropped. A test request is not mirrored.
 pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBackend>) -> Option<MirrorSender> {
+    if client.test.is_some() {
+        return None;
+    }
     let HttpClient { context, from, destination, .. } = *client;
     let (Some(backend), Ok(permit)) = (backend, MIRRORS.try_acquire()) else {
         context.metrics.requests.record_mirror(MirrorResult::Dropped);
@@ -27,8 +30,15 @@ pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBacke
             backend.service.clone(),
             context.metrics.requests.edges.service(ConnectionSide::Calling, &backend.service),
         );
-        let client =
-            HttpClient { context: &context, from, destination: &destination, service, metrics, delegated };
+        let client = HttpClient {
+            context: &context,
+            from,
+            destination: &destination,
+            service,
+            metrics,
+            delegated,
+            test: None,
+        };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;
         dispatch.selector.set_backend(Some(backend), Default::default());

@@ -66,7 +66,7 @@ impl HttpClient<'_> {
         }
         *outage = Some(Outage { began_ms: now, last_client_ms: now });
         tracing::warn!(service = %self.service, "no endpoint accepts HTTP/2 connections, so those of gRPC clients are closed; `sealane status` names the cause");
-        let HttpClient { context, from, destination, service, metrics, delegated } = self.clone();
+        let HttpClient { context, from, destination, service, metrics, delegated, test } = self.clone();
         let (context, destination, health) = (Arc::clone(context), destination.clone(), Arc::clone(health));
         tokio::spawn(async move {
             let client = HttpClient {
@@ -76,6 +76,7 @@ impl HttpClient<'_> {
                 service,
                 metrics,
                 delegated,
+                test,
             };
             client.probe_during_outage(&health, now).await;
         });

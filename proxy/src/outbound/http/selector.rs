@@ -214,6 +214,7 @@ impl<'a> ServiceSelector<'a> {
             session_pod: self.affinity.session_pod().or_else(|| port.affinity_pod(by_address?)),
             tried: &self.tried_pods,
             fails_over: self.fails_over,
+            may_probe: self.client.test.is_none(),
             ..PickRequest::default()
         };
         let pick =
@@ -238,7 +239,7 @@ impl<'a> ServiceSelector<'a> {
                 Some(undialable) => NoEndpointReason::Undialable(undialable),
                 None => NoEndpointReason::NoneReady,
             };
-            upstream::unavailable(self.client.context, self.service(), &why)
+            upstream::unavailable(self.client, self.service(), &why)
         })
     }
 }
@@ -258,7 +259,9 @@ impl EndpointSelector for ServiceSelector<'_> {
         let Some(result) = self.policy.as_mut().and_then(|policy| policy.retry(cause, limits)) else {
             return false;
         };
-        self.client.context.metrics.requests.record_retry(&self.client.service, result);
+        if self.client.test.is_none() {
+            self.client.context.metrics.requests.record_retry(&self.client.service, result);
+        }
         !matches!(result, RetryResult::OverBudget)
     }
 
@@ -275,7 +278,12 @@ impl EndpointSelector for ServiceSelector<'_> {
             return Err(self.unavailable(&port));
         };
         self.attempts += 1;
-        (self.attempt, self.target) = (Some(ObservedAttempt::new(attempt)), Some(at));
+        self.target = Some(at);
+        if self.client.test.is_some() {
+            // A test call opens a connection of its own, and the balancer does not learn its outcome.
+            return Ok((Arc::default(), PickedEndpoint { port, target: at }));
+        }
+        self.attempt = Some(ObservedAttempt::new(attempt));
         let target = &port.balancer().targets[at];
         let pool = target.endpoint.pool(pool_key(self.client.context, self.client.caller()), target.slots);
         Ok((pool, PickedEndpoint { port, target: at }))
@@ -291,6 +299,7 @@ impl EndpointSelector for ServiceSelector<'_> {
             affinity_hash: self.affinity.hash,
             reached: Arc::clone(self.reached.get_or_init(Arc::default)),
             delegated: self.client.delegated.clone(),
+            test: self.client.test.clone(),
         }))
     }
 

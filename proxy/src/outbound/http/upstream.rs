@@ -1,9 +1,9 @@
 //! An upstream connection that carries HTTP requests. It outlives the client that opened it, so it keeps its own record in
 //! the connection log, and watches for revocation, migration and a dead peer itself.
 
-use super::DelegatedClient;
 use super::failure_summary::summarize;
 use super::transport::ClientTransport;
+use super::{DelegatedClient, HttpClient};
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UndialableReason, UpstreamChoice};
@@ -17,6 +17,7 @@ use crate::outbound::CONNECTION_LIMIT_MESSAGE;
 use crate::outbound::call::{CallAffinity, DelegatedCaller, OutboundCall};
 use crate::outbound::connect::{ConnectAttempts, eject, record_success};
 use crate::outbound::failure::RelayFailure;
+use crate::outbound::test_observer::TestCallObserver;
 use crate::outbound::upstream::{Upstream, max_session_age};
 use crate::session::MAX_SESSION_AGE;
 use crate::session::pool::SlotLease;
@@ -56,6 +57,7 @@ pub(super) struct ConnectRequest {
     /// Receives the index of the candidate that was reached.
     pub(super) reached: Arc<OnceLock<usize>>,
     pub(super) delegated: Option<Arc<DelegatedClient>>,
+    pub(super) test: Option<Arc<TestCallObserver>>,
 }
 
 struct HttpUpstream {
@@ -94,6 +96,7 @@ struct UpstreamRecord {
     has_other_pods: bool,
     failure: Option<RelayFailure>,
     refusal: Option<ProxyError>,
+    test: Option<Arc<TestCallObserver>>,
 }
 
 /// Why no endpoint can be tried for a request.
@@ -107,14 +110,19 @@ pub(super) enum NoEndpointReason<'a> {
     NoneReady,
 }
 
+/// A test call is logged as a probe, which no statistics count.
+fn direction(test: Option<&TestCallObserver>) -> TrafficDirection {
+    test.map_or(TrafficDirection::Outbound, |_| TrafficDirection::Probe)
+}
+
 /// Counts a request that no endpoint can be tried for, and returns its error.
 pub(super) fn unavailable(
-    context: &ProxyContext,
+    client: &HttpClient<'_>,
     service: &ServiceKey,
     why: &NoEndpointReason<'_>,
 ) -> ProxyError {
     let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, why.to_string());
-    context.connections.failed(TrafficDirection::Outbound, service, failure);
+    client.context.connections.failed(direction(client.test.as_deref()), service, failure);
     ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {why}"))
 }
 
@@ -135,7 +143,8 @@ async fn current_caller(
 
 /// Connects to the picked endpoint. If it is dead or slow, tries the other candidates as for any connection.
 pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
-    let ConnectRequest { context, service, from, port, target, affinity_hash, reached, delegated } = request;
+    let ConnectRequest { context, service, from, port, target, affinity_hash, reached, delegated, test } =
+        request;
     if context.is_full(TrafficDirection::Outbound) {
         return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
@@ -143,10 +152,10 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         Some(client) => Some(current_caller(&context, &service, &client).await?),
         None => None,
     };
-    let connection = context.connections.begin(TrafficDirection::Outbound, Some(&service), from);
+    let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
     let target = &port.balancer().targets[target];
-    let call =
-        OutboundCall { choices: &port.choices, client: affinity_hash.map(CallAffinity::by_hash), delegated };
+    let client = affinity_hash.map(CallAffinity::by_hash);
+    let call = OutboundCall { choices: &port.choices, client, delegated, test: test.as_deref() };
     let mut attempts = ConnectAttempts::new(&call);
     attempts.preferred = Some((target.choice, target.slot));
     let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
@@ -166,7 +175,7 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
     let supervisor: BoxFuture<'static, _> = Box::pin(async move {
         let (context, choice, connection) = shared;
         let Ok(dial) = &choice.dial else { return std::future::pending().await };
-        let call = OutboundCall { choices: &[], client: None, delegated };
+        let call = OutboundCall { choices: &[], client: None, delegated, test: None };
         call.supervise(&context, dial, &connection, migration).await
     });
     Ok(Box::new(HttpUpstream {
@@ -185,6 +194,7 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
             has_other_pods: endpoint_count(&port.choices[index], &port.choices) > 1,
             failure: None,
             refusal: None,
+            test: test.clone(),
         },
         connect_time: opened.connect_time,
         dedicated: None,
@@ -235,6 +245,7 @@ impl UpstreamRecord {
         let broken = RelayError { side, source, has_read_data: replay != ReplayState::NothingRead };
         let failure = RelayFailure::of(&broken, replay, &self.identity);
         if !self.has_other_pods
+            && self.test.is_none()
             && matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail)
         {
             eject(&self.context, &self.choice, self.began_ms, &failure.why);
@@ -248,6 +259,9 @@ impl UpstreamRecord {
             let kind =
                 if is_denied && !is_expired { ProxyErrorKind::Denied } else { ProxyErrorKind::Unavailable };
             self.refusal = Some(ProxyError::new(kind, &failure.why));
+            if let Some(test) = &self.test {
+                test.refused(&broken.source, &failure.why);
+            }
         }
         self.failure = Some(failure);
         broken.source
@@ -335,7 +349,8 @@ impl UpstreamStream for HttpUpstream {
 
     fn is_reusable(&mut self) -> bool {
         let (Ok(dial), true) = (&self.record.choice.dial, self.is_picked) else { return false };
-        if self.record.failure.is_some() || self.record.context.drain.draining() {
+        if self.record.failure.is_some() || self.record.test.is_some() || self.record.context.drain.draining()
+        {
             return false;
         }
         let max_age = max_session_age(&self.record.choice, dial);

@@ -252,6 +252,7 @@ async fn forward(
         choices: &route.port.choices,
         client: route.affinity_hash.map(CallAffinity::by_hash),
         delegated: Some(caller),
+        test: None,
     };
     outbound::proxy_opaque(context, &mut client, &mut replay, &call, begin()).await;
 }

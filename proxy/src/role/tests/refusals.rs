@@ -187,7 +187,7 @@ async fn an_identity_outside_the_set_is_refused_by_the_caller() {
 
 #[tokio::test]
 async fn a_test_call_reports_why_it_failed() {
-    use crate::outbound::test_call::{TestCallRequest, TestCallTrace, call};
+    use crate::outbound::test_call::{TestCallRequest, call};
     use sealane_proto::summary::v1::TestCallFailureReason;
     let reason = async |chain: &ProxyChain| {
         let request = TestCallRequest {
@@ -196,9 +196,7 @@ async fn a_test_call_reports_why_it_failed() {
             cluster: None,
             http_path: Some("/".to_owned()),
         };
-        let mut trace = TestCallTrace::new();
-        call(&chain.client.context, None, &request, &mut trace).await.unwrap_err();
-        trace.into_reply(String::new()).failure_reason()
+        call(&chain.client.context, &request).await.failure_reason()
     };
     let (listener, app) = listener().await;
     tokio::spawn(async move {

@@ -7,7 +7,8 @@ use sealane_api::ask::{Hop, TestCallFailureReason};
 pub(super) enum TestCallStep {
     View,
     Identity,
-    Place,
+    Route,
+    Endpoint,
     Connection,
     Encryption,
     Application,
@@ -21,7 +22,8 @@ impl TestCallStep {
         match hop.name.as_str() {
             "view" => TestCallStep::View,
             "identity" => TestCallStep::Identity,
-            "place" => TestCallStep::Place,
+            "route" => TestCallStep::Route,
+            "place" => TestCallStep::Endpoint,
             "connection" => TestCallStep::Connection,
             "encryption" => TestCallStep::Encryption,
             "application" => TestCallStep::Application,
@@ -29,6 +31,11 @@ impl TestCallStep {
             _ => TestCallStep::Other,
         }
     }
+}
+
+/// The cluster that a test call went to. Proxies of all versions begin the endpoint step with it.
+pub(super) fn called_cluster(hops: &[Hop]) -> Option<&str> {
+    hops.iter().find(|hop| TestCallStep::of(hop) == TestCallStep::Endpoint)?.at.split(' ').next()
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -16,6 +16,9 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for TelemetryFilter {
         context: &mut FilterContext<'_, impl RouteRequest, OutboundDispatch<'a>>,
         _: &mut Context<'_>,
     ) -> Poll<FilterAction> {
+        if context.dispatch.client.test.is_some() {
+            return Poll::Ready(FilterAction::Continue);
+        }
         let sinks = &context.dispatch.client.context.metrics.sinks;
         context.dispatch.recorder.detail = sinks.begin(ConnectionSide::Calling, context.request);
         Poll::Ready(FilterAction::Continue)

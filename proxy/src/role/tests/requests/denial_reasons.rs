@@ -2,7 +2,7 @@
 
 use super::identity_header::connect_plaintext;
 use super::*;
-use crate::outbound::test_call::{self, TestCallRequest, TestCallTrace};
+use crate::outbound::test_call::{self, TestCallRequest};
 use sealane_proto::summary::v1::{RequestOutcome, Tap, TapEvent, TestCallFailureReason};
 use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
 
@@ -119,9 +119,7 @@ async fn test_call_names_the_rule_that_requires_a_token() {
     enforce(&mut mesh, token_rule());
     let target =
         TestCallRequest { service: service(), port: None, cluster: None, http_path: Some("/".to_owned()) };
-    let mut trace = TestCallTrace::new();
-    test_call::call(&mesh.chain.client.context, None, &target, &mut trace).await.unwrap_err();
-    let reply = trace.into_reply(String::new());
+    let reply = test_call::call(&mesh.chain.client.context, &target).await;
     assert_eq!(reply.failure_reason(), TestCallFailureReason::CallerDenied);
     assert_eq!(
         reply.hops.last().unwrap().failed,

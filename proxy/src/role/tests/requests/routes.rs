@@ -11,6 +11,7 @@ mod policies;
 mod reachability;
 mod reports;
 mod retries;
+mod test_calls;
 
 use super::*;
 use crate::config::items::local::{LocalEndpointItem, LocalServiceItem, RoutingItem};

@@ -1,0 +1,134 @@
+//! The result of a test call, and its text.
+
+use super::callers::{CallerRequests, CallerVerdict};
+use super::failure::TestCallStep;
+use crate::commands::check::report::CheckOutcome;
+use crate::commands::explain;
+use sealane_api::Problem;
+use sealane_api::ask::{Hop, TestCallPath};
+use sealane_core::text::one_line;
+use serde::Serialize;
+use std::time::Duration;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct TestCallReport {
+    /// Whether every step passed, and the cluster's callers do not fail.
+    pub(super) ok: bool,
+    pub(super) service: String,
+    pub(super) from: String,
+    /// The identity of the proxy that made the test call.
+    pub(super) proxy: String,
+    /// The steps of the test call. The list ends at the first failed step.
+    pub(super) hops: Vec<Hop>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) path: Option<Box<TestCallPath>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) hint: Option<String>,
+    #[serde(flatten)]
+    pub(super) verdict: CallerVerdict,
+    /// What this check could not test.
+    pub(super) notes: Vec<String>,
+}
+
+fn has_step(hops: &[Hop], step: TestCallStep) -> bool {
+    hops.iter().any(|hop| TestCallStep::of(hop) == step)
+}
+
+/// What the test call of this proxy did not test.
+pub(super) fn limitations(proxy: &str, hops: &[Hop]) -> Vec<String> {
+    let notes = [
+        (
+            has_step(hops, TestCallStep::Endpoint) && !has_step(hops, TestCallStep::Route),
+            "This proxy is of an older version, whose test ignores routes and TrafficPolicies. Callers may go elsewhere: upgrade it.",
+        ),
+        (
+            proxy.contains("/sealane/gateway"),
+            "A gateway made the call, which tests no sidecar of a caller. --proxy NAMESPACE/POD chooses a sidecar.",
+        ),
+        (
+            hops.last().is_some_and(|hop| hop.failed.is_none()) && !has_step(hops, TestCallStep::Answer),
+            "It opened a connection, and sent no request. --http / also tests that the application responds.",
+        ),
+    ];
+    notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
+}
+
+fn line(result: CheckOutcome, name: &str, text: &str) -> String {
+    let line = one_line(format!("{name:<12} {text}"));
+    format!("  {} {}\n", result.mark(), line.trim_end())
+}
+
+fn detail(text: &str) -> String {
+    format!("      {}\n", one_line(text.to_owned()))
+}
+
+pub(super) fn text(report: &TestCallReport) -> String {
+    let TestCallReport { ok, service, from, proxy, hops, path, hint, notes, .. } = report;
+    let mut text = format!("{service} from {from}, called by {}\n", one_line(proxy.clone()));
+    text.extend(hops.iter().map(|hop| step_lines(hop, path.as_deref())));
+    text.extend(hint.as_deref().map(detail));
+    text.push_str(&caller_lines(report));
+    text.extend(notes.iter().map(|note| format!("\n{}", one_line(note.clone()))));
+    let has_passed = !hops.is_empty() && hops.iter().all(|hop| hop.failed.is_none());
+    text.push_str(match (ok, has_passed, has_step(hops, TestCallStep::Answer)) {
+        (true, ..) => "\nthe call succeeded",
+        (false, true, true) => "\nthe test request passed, but callers of this service fail",
+        (false, true, false) => "\nthe test connection passed, but callers of this service fail",
+        (false, false, true) => "\nthe request failed",
+        (false, false, false) => "\nthe call did not reach the application",
+    });
+    text
+}
+
+fn step_lines(hop: &Hop, path: Option<&TestCallPath>) -> String {
+    let result = if hop.failed.is_some() { CheckOutcome::Failed } else { CheckOutcome::Passed };
+    let took = match hop.took_us {
+        0..100 => String::new(),
+        us => format!(" ({:.1} ms)", Duration::from_micros(us).as_secs_f64() * 1e3),
+    };
+    let (name, at) = match TestCallStep::of(hop) {
+        TestCallStep::Endpoint => ("endpoint", path.and_then(|path| with_pod_name(&hop.at, path))),
+        _ => (hop.name.as_str(), None),
+    };
+    let text = line(result, name, &format!("{}{took}", at.as_ref().unwrap_or(&hop.at)));
+    text + &hop.failed.as_deref().map(detail).unwrap_or_default()
+}
+
+/// Names the pod in place of the endpoint. The endpoints that were skipped follow it.
+fn with_pod_name(at: &str, path: &TestCallPath) -> Option<String> {
+    let (_, skipped) = at.split_once(path.endpoint.as_deref()?)?;
+    Some(format!("pod {} in {}{skipped}", path.pod.as_ref()?, path.cluster.as_ref()?))
+}
+
+fn caller_lines(report: &TestCallReport) -> String {
+    let CallerVerdict { callers_fail, callers, causes, problems } = &report.verdict;
+    let CallerRequests { requests, failures, refused } = *callers;
+    let mut text = String::new();
+    if requests > 0 {
+        let result = match (callers_fail, failures, refused) {
+            (_, 0, 0) => CheckOutcome::Passed,
+            (false, ..) => CheckOutcome::Warning,
+            (true, ..) => CheckOutcome::Failed,
+        };
+        let from = &report.from;
+        text += &line(
+            result,
+            "callers",
+            &format!(
+                "requests from {from} in the last minute: {requests} sent, {failures} failed, {refused} refused"
+            ),
+        );
+    }
+    let result = if report.ok { CheckOutcome::Warning } else { CheckOutcome::Failed };
+    for Problem { code, subject, message, next_step, .. } in problems {
+        let prefix = if message.starts_with(&subject.name) { String::new() } else { format!("{subject}: ") };
+        text += &line(result, "cause", &format!("{prefix}{message}"));
+        text += &detail(&format!("next step: {next_step} (more: `sealane problem {code}`)"));
+    }
+    let others = causes.iter().filter(|cause| problems.iter().all(|problem| problem.code != cause.code));
+    for [why, next_step] in others.map(explain::cause) {
+        text += &line(result, "cause", &why);
+        text += &detail(&next_step);
+    }
+    text
+}
