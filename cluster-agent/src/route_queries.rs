@@ -83,21 +83,20 @@ impl RouteQuerySources {
             }
             RouteQuery::Explain { service, request, ejections } => {
                 let index = index();
-                let model =
-                    TrafficModel { ejections: &ejections, ..TrafficModel::new(cluster, config, &index) };
+                let model = TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index) };
                 RouteAnswer::Explain(explain::explain(model, &service, request)?)
             }
             RouteQuery::Shares { service, ejections } => explain::shares(
-                TrafficModel { ejections: &ejections, ..TrafficModel::new(cluster, config, &index()) },
+                TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index()) },
                 &service,
             )?,
             RouteQuery::Access { queries, assumed } => {
                 let (index, on_kubernetes) = (index(), matches!(self.source, ObjectSource::ApiServer(_)));
-                let model = TrafficModel::new(cluster, config, &index);
+                let model = TrafficModel::new(self, config, &index);
                 RouteAnswer::Access(access::check(model, on_kubernetes, &queries, assumed)?)
             }
             RouteQuery::Outage { outages } => {
-                RouteAnswer::Outage(outage::simulate(TrafficModel::new(cluster, config, &index()), &outages)?)
+                RouteAnswer::Outage(outage::simulate(TrafficModel::new(self, config, &index()), &outages)?)
             }
             RouteQuery::PodNames { endpoints } => {
                 RouteAnswer::PodNames(pod_names::pod_names(&config.catalog, &index(), &endpoints))
@@ -107,7 +106,7 @@ impl RouteQuerySources {
                 let objects =
                     objects.iter().map(|document| parse(document, config)).collect::<Result<_, _>>()?;
                 let index = index();
-                let model = TrafficModel::new(cluster, config, &index);
+                let model = TrafficModel::new(self, config, &index);
                 RouteAnswer::Simulate(simulate::simulate(model, objects, received)?)
             }
         };

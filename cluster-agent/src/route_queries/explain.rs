@@ -1,7 +1,7 @@
 //! Explains where this cluster's sidecars send the traffic for a service: all of it, or one described request.
 
 use super::error::TrafficQueryError;
-use super::shares::{TrafficModel, rule_name};
+use super::shares::{TrafficModel, reachable_rules, rule_name};
 use super::why_not_applied;
 use sealane_api::agent_routes::RouteAnswer;
 use sealane_api::routes::{
@@ -30,7 +30,7 @@ pub(super) fn shares(model: TrafficModel<'_>, service: &str) -> Result<RouteAnsw
         for port in
             model.tables.routing_for(&parent, caller).into_iter().flat_map(|routing| routing.ports.values())
         {
-            routes.extend(port.rules.iter().map(|rule| format!("{} {}", port.kind.as_str(), rule.route)));
+            routes.extend(reachable_rules(port).map(|rule| format!("{} {}", port.kind.as_str(), rule.route)));
         }
     }
     let policy = model
@@ -44,7 +44,7 @@ pub(super) fn shares(model: TrafficModel<'_>, service: &str) -> Result<RouteAnsw
             notes: notes(model, &parent),
             ports,
         },
-        findings: model.tables.findings_for(&parent).iter().map(Into::into).collect(),
+        findings: model.tables.findings_for(&parent).iter().map(|finding| model.reported(finding)).collect(),
     })
 }
 

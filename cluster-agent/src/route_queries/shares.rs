@@ -1,21 +1,27 @@
 //! Computes each backend's and each cluster's share of a rule's traffic. `sealane_route::priority` decides, as in the proxies.
 
+use super::RouteQuerySources;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::{OutboundService, SharedProxyConfig};
 use sealane_agent_model::routing::RouteTables;
 use sealane_api::agent_routes::{AssumedOutage, EjectedEndpoints};
+use sealane_api::config_objects::ReportedFinding;
 use sealane_api::routes::{BackendShare, BackendTarget, ClusterShare, RuleShares};
 use sealane_core::compute::reachability::{ImportDataplane, ReachContext, access};
+use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT};
+use sealane_route::describe::describe_match;
 use sealane_route::filter::Filters;
+use sealane_route::findings::shadowing_rules;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{Target, TargetKind};
 use sealane_route::priority::{
     ObservedUpstream, Upstream, UpstreamGroups, base_priority, expected_shares, milli_weight,
 };
-use sealane_route::table::{Backend, Rule};
+use sealane_route::redact::ConfigSharing;
+use sealane_route::table::{Backend, PortRoutes, Rule};
 use std::collections::BTreeMap;
 
 /// One cluster's routes and endpoints.
@@ -28,6 +34,8 @@ pub(super) struct TrafficModel<'a> {
     pub(super) tables: &'a RouteTables,
     /// What the proxies of all of the agent's replicas have ejected.
     pub(super) ejections: &'a [EjectedEndpoints],
+    /// Whether rules and settings may leave the cluster.
+    pub(super) sharing: ConfigSharing,
     /// The simulated outages.
     pub(super) outages: &'a [AssumedOutage],
 }
@@ -35,6 +43,24 @@ pub(super) struct TrafficModel<'a> {
 pub(super) fn rule_name(kind: ObjectKind, rule: &Rule<Backend>) -> String {
     let name = rule.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
     format!("{} {} rules[{}]{name}", kind.as_str(), rule.route, rule.index)
+}
+
+/// The rules whose traffic no other rule takes completely.
+pub(super) fn reachable_rules(routes: &PortRoutes) -> impl Iterator<Item = &Rule<Backend>> {
+    routes
+        .rules
+        .iter()
+        .zip(shadowing_rules(routes))
+        .filter(|(_, winner)| winner.is_none())
+        .map(|(rule, _)| rule)
+}
+
+fn describe_matches(kind: ObjectKind, rule: &Rule<Backend>) -> String {
+    match rule.server_names.as_slice() {
+        _ if kind.is_http() => rule.matches.iter().map(describe_match).collect::<Vec<_>>().join(" or "),
+        [] => "all connections".to_owned(),
+        names => format!("server name {}", names.join(", ")),
+    }
 }
 
 /// Rounds to a tenth of a percent, but never down to 0.
@@ -55,11 +81,21 @@ fn unsent(backend: String, fraction: f64, response: String) -> BackendShare {
 impl<'a> TrafficModel<'a> {
     /// The present state, without ejections.
     pub(super) fn new(
-        cluster: &'a ClusterName,
+        sources: &'a RouteQuerySources,
         config: &'a SharedProxyConfig,
         index: &'a ClusterIndex,
     ) -> Self {
-        TrafficModel { cluster, config, index, tables: &config.routes, ejections: &[], outages: &[] }
+        let (cluster, sharing) = (&sources.cluster, sources.lists.sharing);
+        TrafficModel { cluster, config, index, sharing, tables: &config.routes, ejections: &[], outages: &[] }
+    }
+
+    /// A finding, with only what may leave the cluster.
+    pub(super) fn reported(self, finding: &ConfigFinding) -> ReportedFinding {
+        let mut finding = finding.clone();
+        if self.sharing == ConfigSharing::NamesOnly {
+            finding.remove_details();
+        }
+        ReportedFinding::from(&finding)
     }
 
     /// The TCP ports of a Service or an import; `None` if it does not exist.
@@ -84,10 +120,13 @@ impl<'a> TrafficModel<'a> {
         };
         let shares = |rule| RuleShares {
             rule: Some(rule_name(routes.kind, rule)),
-            matches: None,
+            matches: Some(match self.sharing == ConfigSharing::NamesOnly {
+                true => "not shared".to_owned(),
+                false => describe_matches(routes.kind, rule),
+            }),
             backends: self.of_rule(rule),
         };
-        routes.rules.iter().map(shares).collect()
+        reachable_rules(routes).map(shares).collect()
     }
 
     /// One share for each of the rule's backends, or a single one if the rule itself answers.

@@ -57,7 +57,7 @@ pub(super) fn simulate(
         let present = before.tables.findings_for(parent);
         let caused =
             tables.findings_for(parent).iter().filter(|found| is_assumed(found) || !present.contains(found));
-        simulation.findings.extend(caused.map(Into::into));
+        simulation.findings.extend(caused.map(|finding| before.reported(finding)));
     }
     simulation.warnings.sort();
     simulation.warnings.dedup();
