@@ -1,6 +1,5 @@
-//! What AccessPolicies do to a caller: the results of `explain` and `what-if`, and the query to the called cluster's agent.
+//! What AccessPolicies do to a caller: the results of `explain` and `what-if`.
 
-use crate::routes::BackendTarget;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -52,18 +51,7 @@ pub struct CheckedCaller {
     pub spiffe_id: String,
 }
 
-/// One service of the agent's cluster, and the callers to check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessQuery {
-    /// The service, its port, and the path that arrives.
-    pub target: BackendTarget,
-    /// The request's method. Without it or without a path, only the connection is checked.
-    pub method: Option<String>,
-    /// The callers.
-    pub callers: Vec<CheckedCaller>,
-}
-
-/// The answer to some [`AccessQuery`]s.
+/// An agent's answer about the access of some callers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct AccessReport {
     /// The verdicts.

@@ -2,10 +2,11 @@
 //!
 //! Unknown fields are ignored, so a later version may add optional ones.
 
-use crate::access::{AccessQuery, AccessReport};
+use crate::access::{AccessReport, CheckedCaller};
 use crate::config_objects::{ClusterObjects, ConfigCategory, ConfigFilter, ReportedFinding};
 use crate::routes::{
-    ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares, SharesChange,
+    BackendTarget, ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares,
+    SharesChange,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -267,4 +268,15 @@ pub struct ImportOutage {
     pub after: Vec<String>,
     /// The ports whose shares would change.
     pub changes: Vec<SharesChange>,
+}
+
+/// One service of the agent's cluster, and the callers to check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessQuery {
+    /// The service, its port, and the path that arrives.
+    pub target: BackendTarget,
+    /// The request's method. Without it or without a path, only the connection is checked.
+    pub method: Option<String>,
+    /// The callers.
+    pub callers: Vec<CheckedCaller>,
 }

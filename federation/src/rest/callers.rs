@@ -46,7 +46,7 @@ pub(super) fn join_access(answers: BTreeMap<ClusterName, AgentAnswer>) -> Access
                 notes.extend(report.notes.iter().map(|note| format!("in {cluster}: {note}")));
             }
             Err(why) => {
-                drop(notes.insert(format!("the AccessPolicies of {cluster} were not checked: {why}")))
+                notes.insert(format!("the AccessPolicies of {cluster} were not checked: {why}"));
             }
         }
     }
