@@ -110,6 +110,7 @@ impl AccessChecker<'_> {
                 let names = policy_names(&group.table);
                 format!("AccessPolicy {names} applies to {service}, but no caller was seen: name one with --caller")
             }));
+            self.report.notes.extend(invalid_policy_notes(self.model.index, &groups));
             self.report.notes.extend(rate_limit_note(self.model, &called, port));
         }
         Ok(())
@@ -140,6 +141,20 @@ impl AccessChecker<'_> {
         }
         (groups, total)
     }
+}
+
+/// An invalid policy denies what its rules seem to allow, so its verdict needs this explanation.
+fn invalid_policy_notes(index: &ClusterIndex, groups: &[PodGroup]) -> Vec<String> {
+    let applies =
+        |name: &str| groups.iter().flat_map(|group| group.table.policies()).any(|policy| policy.name == name);
+    let invalid = index
+        .policies
+        .iter()
+        .filter_map(|(key, policy)| policy.errors.first().map(|error| (key.to_string(), error)));
+    invalid
+        .filter(|(name, _)| applies(name))
+        .map(|(name, error)| format!("AccessPolicy {name} is invalid, so it allows nothing: {error}"))
+        .collect()
 }
 
 fn rate_limit_note(model: TrafficModel<'_>, called: &Target, port: u16) -> Option<String> {

@@ -44,7 +44,12 @@ pub(super) fn shares(model: TrafficModel<'_>, service: &str) -> Result<RouteAnsw
             notes: notes(model, &parent),
             ports,
         },
-        findings: model.tables.findings_for(&parent).iter().map(|finding| model.reported(finding)).collect(),
+        findings: model
+            .tables
+            .findings_for(&parent)
+            .iter()
+            .map(|finding| (&model.shared(finding)).into())
+            .collect(),
     })
 }
 

@@ -5,7 +5,6 @@ use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::{OutboundService, SharedProxyConfig};
 use sealane_agent_model::routing::RouteTables;
 use sealane_api::agent_routes::{AssumedOutage, EjectedEndpoints};
-use sealane_api::config_objects::ReportedFinding;
 use sealane_api::routes::{BackendShare, BackendTarget, ClusterShare, RuleShares};
 use sealane_core::compute::reachability::{ImportDataplane, ReachContext, access};
 use sealane_core::diagnostics::findings::ConfigFinding;
@@ -90,12 +89,12 @@ impl<'a> TrafficModel<'a> {
     }
 
     /// A finding, with only what may leave the cluster.
-    pub(super) fn reported(self, finding: &ConfigFinding) -> ReportedFinding {
+    pub(super) fn shared(self, finding: &ConfigFinding) -> ConfigFinding {
         let mut finding = finding.clone();
         if self.sharing == ConfigSharing::NamesOnly {
             finding.remove_details();
         }
-        ReportedFinding::from(&finding)
+        finding
     }
 
     /// The TCP ports of a Service or an import; `None` if it does not exist.

@@ -1,12 +1,12 @@
 //! Compiles assumed routes and policies on a copy of the tables, and compares the shares with the present ones.
 
 use super::rollout::obstacle;
-use super::shares::TrafficModel;
-use super::{why_not_applied, why_unresolved};
+use super::shares::{TrafficModel, reachable_rules};
+use super::why_not_applied;
 use sealane_agent_model::routing::RouteTables;
 use sealane_api::agent_routes::{SentObject, SentObjects, Simulation};
-use sealane_api::routes::{SharesChange, have_same_shares};
-use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_api::routes::{RolloutState, SharesChange, have_same_shares};
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::model::routing::{FederatedObject, FederatedRouting};
 use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::time::Millis;
@@ -43,8 +43,6 @@ pub(super) fn simulate(
             .iter()
             .filter_map(|s| Some(format!("{} would not apply: {}", s.key, why_not_applied(s)?)));
         simulation.warnings.extend(unused);
-        let unresolved = statuses.iter().filter_map(|s| Some(format!("{}: {}", s.key, why_unresolved(s)?)));
-        simulation.warnings.extend(unresolved);
         callers.insert((Target { kind: TargetKind::Import, service }, None));
     }
     simulation.warnings.extend(keys.iter().filter_map(|key| fault(&tables, key)));
@@ -57,7 +55,12 @@ pub(super) fn simulate(
         let present = before.tables.findings_for(parent);
         let caused =
             tables.findings_for(parent).iter().filter(|found| is_assumed(found) || !present.contains(found));
-        simulation.findings.extend(caused.map(|finding| before.reported(finding)));
+        for finding in caused.map(|finding| before.shared(finding)) {
+            match finding.kind.needs_confirmation() {
+                true => simulation.findings.push((&finding).into()),
+                false => simulation.warnings.push(finding.to_string()),
+            }
+        }
     }
     simulation.warnings.sort();
     simulation.warnings.dedup();
@@ -70,7 +73,10 @@ fn fault(tables: &RouteTables, key: &ObjectKey) -> Option<String> {
     statuses
         .iter_mut()
         .for_each(|status| status.conditions.retain(|condition| condition.reason != "Pending"));
-    match obstacle(object, &statuses) {
+    // A finding about a backend says more than the condition does.
+    let is_found = tables.findings(key).iter().any(|finding| finding.kind == FindingKind::MissingBackend);
+    match obstacle(object, &statuses).filter(|obstacle| !is_found || obstacle.state == RolloutState::Rejected)
+    {
         Some(obstacle) => Some(format!("{key}: {}", obstacle.reason)),
         None => {
             object.parents.is_empty().then(|| format!("{key} has no Service or ServiceImport as a parent"))
@@ -118,7 +124,8 @@ fn compare(
                 share.backend, share.percent
             )
         }));
-        let [old_routes, new_routes] = routing.map(|routing| routing?.ports.get(&port));
+        let [old_routes, new_routes] =
+            routing.map(|routing| Some(Vec::from_iter(reachable_rules(routing?.ports.get(&port)?))));
         let is_same = have_same_shares(&old, &new);
         if is_same && old_routes != new_routes {
             simulation.warnings.push(format!(

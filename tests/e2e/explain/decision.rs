@@ -180,7 +180,8 @@ async fn check_access(lab: &LocalLab, mesh: &ThreeClusters) -> Result<()> {
     )
     .await?;
 
-    let only_get = policy(json!({"http": {"namespaces": ["shop"], "methods": ["GET"]}}));
+    let port = mesh.servers[&("cart".to_owned(), WEST)][0].address.port();
+    let only_get = policy(json!({"http": {"namespaces": ["shop"], "ports": [port], "methods": ["GET"]}}));
     mesh.clusters[WEST].apply("access", &format!("{only_get}\n"))?;
     apply_policy(&mesh.clusters[WEST], "cart", "rateLimit: {perCaller: 500}")?;
     let address = mesh.clusters[0].pod("client")?.calls("shop/cart:80")?;

@@ -65,9 +65,11 @@ impl<'a> ServiceUsage<'a> {
     pub(super) fn of(&self, decision: &Decision, has_alternative: bool) -> (EndpointUsage, Option<String>) {
         let cluster = decision.cluster.as_str();
         let (has_share, is_pod_ejected) = (self.clusters.contains(cluster), self.is_ejected(decision));
-        if is_pod_ejected || self.ejected_in(cluster).any(|target| *target == EjectedTarget::Cluster) {
+        if is_pod_ejected
+            || self.ejected_in(cluster).any(|target| *target == EjectedTarget::Cluster || !has_alternative)
+        {
             let why = format!(
-                "callers have ejected {} for its failures",
+                "callers have ejected {} after failed requests or connections",
                 if is_pod_ejected { "it" } else { cluster }
             );
             return match has_share && !(is_pod_ejected && has_alternative) {
@@ -116,15 +118,27 @@ mod tests {
         for (cluster, address, has_alternative, expected, why) in [
             ("west", "10.0.0.1", true, Used, "it gets a share under HTTPRoute shop/cart"),
             ("east", "10.0.0.2", true, Standby, "it gets no share under HTTPRoute shop/cart"),
-            ("west", "10.0.0.2", true, Ejected, "callers have ejected it for its failures"),
+            (
+                "west",
+                "10.0.0.2",
+                true,
+                Ejected,
+                "callers have ejected it after failed requests or connections",
+            ),
             (
                 "west",
                 "10.0.0.2",
                 false,
                 Used,
-                "callers have ejected it for its failures, but have nothing else to use",
+                "callers have ejected it after failed requests or connections, but have nothing else to use",
             ),
-            ("north", "10.0.0.1", true, Ejected, "callers have ejected north for its failures"),
+            (
+                "north",
+                "10.0.0.1",
+                true,
+                Ejected,
+                "callers have ejected north after failed requests or connections",
+            ),
         ] {
             let decision = json!({"cluster": cluster, "kind": "endpoint", "address": address, "locality": {}, "outcome": "chosen", "reason": ""});
             assert_eq!(

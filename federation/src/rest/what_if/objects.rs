@@ -161,7 +161,7 @@ impl WhatIfObjects {
                 facts.push(WhatIfAssumption::Exported(service.clone(), export));
             }
         }
-        if facts.is_empty() && self.routes.is_empty() && !self.is_empty() {
+        if facts.is_empty() && self.routes.is_empty() && self.access_policies.is_empty() && !self.is_empty() {
             return Err(format!(
                 "cluster {cluster} exports none of these Services, so nothing would change: add their ServiceExports"
             ));
