@@ -275,6 +275,7 @@ impl SummarySources {
             &mut window,
             SummaryExtras {
                 clock: clock::now(),
+                sharing: self.sharing,
                 unread,
                 findings: config_findings::for_summary(findings, self.sharing),
                 unknown,

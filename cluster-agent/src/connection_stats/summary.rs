@@ -13,6 +13,7 @@ use sealane_core::diagnostics::summary::{
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use sealane_proto::Wire;
+use sealane_route::redact::ConfigSharing;
 use std::cmp::Reverse;
 
 /// The bytes of a summary that are reserved for the traffic totals, the agent's error, the version and the counts.
@@ -42,6 +43,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 4;
 pub struct SummaryExtras {
     /// The current time on the agent's clock.
     pub clock: Millis,
+    /// Whether the paths of refused requests may leave the cluster.
+    pub sharing: ConfigSharing,
     /// The source objects that the agent cannot use.
     pub unread: Vec<InvalidObjectReport>,
     /// The findings about routes and policies, the most important first.
@@ -69,6 +72,7 @@ pub struct SummaryExtras {
 pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> ClusterHealthSummary {
     let SummaryExtras {
         clock,
+        sharing,
         unread: invalid_objects,
         findings,
         unknown: mut unknown_services,
@@ -116,7 +120,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let budget = left;
     let (healthy, more) = take_within_budget(&mut left, budget, healthy);
     proxies.extend(healthy);
-    let requests = window.requests.summary(now);
+    let requests = shared_requests(window.requests.summary(now), sharing);
     ClusterHealthSummary {
         now: clock,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -147,6 +151,13 @@ fn take_findings(left: &mut usize, all: Vec<ConfigFinding>) -> (Vec<ConfigFindin
     let (listed, mut rest) = take_within_budget(left, budget, all);
     rest.retain(|finding| !finding.kind.needs_confirmation() && finding.kind != FindingKind::Unused);
     (listed, u32::try_from(rest.len()).unwrap_or(u32::MAX))
+}
+
+fn shared_requests(mut requests: RequestSummary, sharing: ConfigSharing) -> RequestSummary {
+    if sharing == ConfigSharing::NamesOnly {
+        requests.proxy_errors.iter_mut().for_each(|error| error.request.clear());
+    }
+    requests
 }
 
 /// Keeps the traffic stats of the busiest (service, cluster) pairs that fit the byte budget. Sums all others into two

@@ -3,6 +3,7 @@ use prost::Message;
 use sealane_agent_model::catalog::testing::pod;
 use sealane_agent_model::index::IndexChange;
 use sealane_agent_source::SourceStatusPublisher;
+use sealane_core::diagnostics::requests::{ProxyErrorCause, ProxyErrorCount, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ConnectionSide, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole,
     TrafficStats, UnknownServiceLookup, truncate_text,
@@ -299,4 +300,28 @@ fn inbound_failure_names_the_pod() {
     name_pods(&mut failures, &index);
     let addresses = failures.map(|failure| failure.address);
     assert_eq!(addresses, ["10.1.0.1:80 (pod shop/web-0)", elsewhere, here]);
+}
+
+#[test]
+fn a_cluster_that_opted_out_reports_no_path_of_a_denied_request() {
+    let edge = RequestEdge {
+        side: ConnectionSide::Called,
+        service: "shop/cart".parse().unwrap(),
+        backend: "shop/cart".parse().unwrap(),
+        route: String::new(),
+        workload: String::new(),
+        caller_service: None,
+        peer_cluster: None,
+        peer_workload: String::new(),
+        is_encrypted: true,
+    };
+    let [object, message, request] = ["", "", "GET /a"].map(str::to_owned);
+    let denied = ProxyErrorCount { edge, cause: ProxyErrorCause::Denied, object, message, request, count: 1 };
+    let mut window = StatsWindow::default();
+    window.requests.record(1, &RequestSummary { proxy_errors: vec![denied], ..RequestSummary::default() }, 0);
+    let reported = [ConfigSharing::Details, ConfigSharing::NamesOnly].map(|sharing| {
+        let summary = summarize(&mut window, SummaryExtras { sharing, ..SummaryExtras::default() }, 0);
+        summary.requests.proxy_errors[0].request.clone()
+    });
+    assert_eq!(reported, ["GET /a", ""]);
 }
