@@ -119,7 +119,7 @@ fn without_pods(index: &ClusterIndex, key: &PolicyKey, policy: &IndexedPolicy) -
     }
     let cause = format!("selects no pod with {}", policy.selector);
     let report = |kind, cause: &str| {
-        finding(key, kind, "spec.podSelector", cause, "its rules admit and deny no caller")
+        finding(key, kind, "spec.podSelector", cause, "the policy neither protects a pod nor admits a caller")
     };
     for (name, pod) in index.pods_in_scope(key) {
         if let Some(label) = policy.selector.similar_label(&pod.labels) {

@@ -62,8 +62,17 @@ impl ListSources {
             let index = self.access.index.read().unwrap_or_else(PoisonError::into_inner);
             for (key, conditions) in states.conditions {
                 let services = index.services_selected_by(&key);
-                let policy =
-                    index.policies.get(&key).filter(|_| is_selected(filter, &key.namespace, services.iter()));
+                // A selector with a typo selects no service, but its finding names the one that was meant.
+                let name = format!("AccessPolicy {key}");
+                let meant = states
+                    .findings
+                    .iter()
+                    .filter(|found| found.object == name)
+                    .filter_map(|found| found.service.as_ref());
+                let policy = index
+                    .policies
+                    .get(&key)
+                    .filter(|_| is_selected(filter, &key.namespace, services.iter().chain(meant)));
                 objects
                     .extend(policy.map(|policy| access_policy(cluster, &key, policy, &services, conditions)));
             }

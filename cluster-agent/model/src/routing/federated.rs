@@ -225,13 +225,15 @@ pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> Route
     }
 }
 
-/// Why some importer of `parent` cannot call a backend of its federation-wide routes; `None` if all can.
-pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Option<RouteCondition> {
+/// Why some importer of `parent` cannot call a backend of a federation-wide route; `None` if all can.
+pub(super) fn backend_condition(
+    inputs: &RoutingInputs,
+    parent: &Target,
+    route: &RoutingObject,
+) -> Option<RouteCondition> {
     let export = inputs.exports.get(&parent.service)?;
-    let routes = inputs.objects.of_parent(parent).filter(|object| travels_with(object, parent));
-    let mut backends = routes.flat_map(own_backends);
     let importers = &export.status.as_ref()?.importers;
-    backends.find_map(|backend| {
+    own_backends(route).find_map(|backend| {
         let status = inputs.exports.get(&backend.service).and_then(|export| export.status.as_ref());
         let is_shared = backend.kind == TargetKind::Import
             && inputs

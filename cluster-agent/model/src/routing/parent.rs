@@ -412,19 +412,16 @@ impl<'a> ParentCompiler<'a> {
     /// Adds [`federated::FEDERATED_CONDITION`] to the valid objects that ask to travel.
     fn add_federated_conditions(&self, statuses: &mut [ParentStatus]) {
         let ParentCompiler { inputs, parent } = *self;
-        let (mut of_export, mut of_backends) = (None, None);
+        let mut of_export = None;
         for status in statuses {
             let object = inputs.objects.get(&status.object);
             let Some(object) = object.filter(|o| o.is_federated() && o.content.is_ok()) else { continue };
             if travels_with(object, parent) {
-                let mut condition =
+                let condition =
                     &*of_export.get_or_insert_with(|| federated::export_condition(inputs, parent));
-                if condition.is_true && status.object.kind != ObjectKind::TrafficPolicy {
-                    let problem =
-                        of_backends.get_or_insert_with(|| federated::backend_condition(inputs, parent));
-                    condition = problem.as_ref().unwrap_or(condition);
-                }
-                status.conditions.push(condition.clone());
+                let of_backends =
+                    federated::backend_condition(inputs, parent, object).filter(|_| condition.is_true);
+                status.conditions.push(of_backends.unwrap_or_else(|| condition.clone()));
             } else if !object.parents.iter().any(|other| travels_with(object, &other.target)) {
                 status.conditions.push(federated::wrong_parent_condition());
             }

@@ -338,7 +338,7 @@ spec:
             let token = format!(
                 "{{issuer: 'https://login.test', audiences: [a], claims: {{{claim}: [read write]}}}}"
             );
-            object("AccessPolicy", format!("rules: [{{http: {{token: {token}}}}}]"))
+            object("AccessPolicy", format!("rules: [{{http: {{ports: [80], token: {token}}}}}]"))
         };
         assert_eq!(["scope", "team"].map(access), [vec!["5 spec.rules[0]"], vec![]]);
     }

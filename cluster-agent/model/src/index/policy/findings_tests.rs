@@ -45,9 +45,9 @@ fn description_has_no_claim_values_or_credentials() {
         "audiences": ["secret"], "claims": {"team": ["secret"]}});
     let (_, policy, _) = reduce(
         "shop/p",
-        json!({"rules": [{"namespaces": ["web"], "http": {"methods": ["GET"], "token": token}}]}),
+        json!({"rules": [{"http": {"namespaces": ["web"], "ports": [80], "methods": ["GET"], "token": token}}]}),
     );
     let line = describe_access(&policy.access.unwrap()).concat();
-    assert!(line.starts_with("rules[0]: allow callers of the namespace web for the method GET with a token of https://login.test/"), "{line}");
+    assert!(line.starts_with("rules[0]: allow callers of the namespace web on port 80 for the method GET with a token of https://login.test/"), "{line}");
     assert!(line.ends_with("claim team") && !line.contains("secret"), "{line}");
 }

@@ -166,6 +166,9 @@ fn the_condition_says_why_a_route_does_not_travel() {
     assert_eq!((cluster.problems(&route), sent(&cluster)), (vec!["Pending"], vec!["r: v1 1".to_owned()]));
     status(&mut cluster, "shop/cart", &["north", "west"], Some("east"));
     assert_eq!(cluster.problems(&route), ["BackendNotExported"]);
+    let other = cluster.put_object("shop/other", &route_spec(CART, &[CART]), "federation");
+    assert!(cluster.problems(&other).is_empty(), "it does not name that backend");
+    cluster.remove(&other);
     cluster.export("shop/v1");
     cluster.import("shop/v1", &["east", "west"]);
     status(&mut cluster, "shop/v1", &["west"], None);
