@@ -203,6 +203,8 @@ impl ConfigLog {
         let mut entries: Vec<_> =
             page.entries.iter().filter(|entry| !self.has_report_of(entry)).chain(reported).collect();
         entries.sort_by_key(|entry| entry.at);
+        let last_gap = entries.iter().rfind(|entry| entry.code == GAP_CODE);
+        page.complete_since = page.complete_since.max(last_gap.map(|gap| Millis(gap.at)));
         let surplus = entries.len().saturating_sub(query.limit);
         page.entries = entries.into_iter().skip(surplus).cloned().collect();
         page.more |= surplus > 0;

@@ -30,6 +30,7 @@ fn list(log: &ConfigLog, service: &str, applied: Vec<HistoryLogEntry>) -> Vec<St
         HistoryQuery { since: Millis(0), cluster: None, service: service.parse().ok(), limit: 10_000 };
     let mut page = HistoryPage { entries: applied, ..HistoryPage::default() };
     log.merge_into(&mut page, &query, NOW);
+    assert_eq!(page.complete_since.is_some(), page.entries.iter().any(|entry| entry.code == GAP_CODE));
     page.entries
         .iter()
         .map(|entry| entry.what.replace(" changed HTTPRoute shop/r for shop/cart", ""))
