@@ -5,6 +5,7 @@
 use super::baseline::{Baseline, client_errors, is_client_error, is_silent, unanswered};
 use super::finding::{
     Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, describe_latency, describe_statuses,
+    error_rate_severity,
 };
 use super::index::{BackendRequests, ClusterRequests, WindowedCounts, sum};
 use crate::problem::context::DiagnosisContext;
@@ -90,6 +91,12 @@ impl<'a> Comparison<'a, '_> {
         let Comparison { service, cluster, requests, .. } = self;
         let (usual, seen, at_pods) =
             (self.usual.latency?, &requests.at_callers.minute, &requests.at_pods.minute);
+        // The latency of errors adds nothing to the problem about them.
+        if error_rate_severity(seen.failures, seen.finished()) == Some(ProblemSeverity::Error)
+            && at_pods.failures >= seen.failures / 2
+        {
+            return None;
+        }
         let is_seen = self.usual.is_slow(seen);
         // Callers avoid a slow pod, so it may not change their p50. It has few requests then, of which most must be slow.
         let is_slow = |counts: &RequestCounts| match is_seen {
@@ -113,7 +120,7 @@ impl<'a> Comparison<'a, '_> {
         let next_step = if is_outside {
             message += &format!(". Its pods answer in {}", describe_latency(at_pods.quantile_us(0.5)));
             format!(
-                "the time is lost before the pods: check the network, the gateways, and the retries in `sealane stat {service}`"
+                "the time is lost before the pods: check the network, the gateways, and the retries in `sealane stat {service}`. An injected delay shows here for up to a minute after its removal"
             )
         } else {
             format!("check the load and the log of the pods. `sealane stat {service} --by pod` compares them")

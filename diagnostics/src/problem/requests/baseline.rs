@@ -26,7 +26,7 @@ const MAX_ENTRIES: usize = 20_000;
 const MIN_SAMPLE_REQUESTS: u64 = 10;
 /// A latency that just crosses the bound of a histogram bucket can look three times as high.
 const SLOWDOWN_FACTOR: u64 = 4;
-const MIN_SLOWDOWN_US: u64 = 150_000;
+const MIN_SLOWDOWN_US: u64 = 300_000;
 const NEARLY_ALL_PERCENT: u64 = 90;
 const RARE_PERCENT: u64 = 20;
 const GRPC_DEADLINE_EXCEEDED: u8 = 4;
@@ -166,8 +166,10 @@ impl TrafficHistory {
     /// standby cluster with the others.
     fn sample(&mut self, key: SeriesKey, parent: &ServiceKey, counts: &RequestCounts, now: Millis) {
         if !self.series.contains_key(&key) && self.series.len() < MAX_ENTRIES {
-            let inherited =
-                self.series.get(&(parent.clone(), None)).filter(|samples| samples.len() >= MIN_SAMPLES);
+            let inherited = self
+                .series
+                .get(&(parent.clone(), None))
+                .filter(|samples| samples.first().is_some_and(|(at, _)| *at < now));
             self.series.insert(key.clone(), inherited.cloned().unwrap_or_default());
         }
         let Some(samples) = self.series.get_mut(&key) else { return };

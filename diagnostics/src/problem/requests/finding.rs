@@ -84,7 +84,9 @@ impl Finding<'_> {
         // Requests that reach no application get no response either.
         let is_unreachable =
             matches!(known.code, Code::SidecarUnreachable | Code::GatewayUnreachable | Code::ClusterGone);
-        if is_unreachable && matches!(own.code, Code::ApplicationHangs | Code::RequestTimeout) {
+        if is_unreachable
+            && matches!(own.code, Code::ApplicationHangs | Code::RequestTimeout | Code::HighLatency)
+        {
             return known.subject == own.subject
                 || matches!((&known.subject, &own.subject), (AffectedObject::Cluster(one), AffectedObject::Service(_, Some(other))) if one == other);
         }

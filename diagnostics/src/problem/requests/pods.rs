@@ -143,7 +143,19 @@ pub(super) fn find_ejected<'a>(
                 }
                 _ => false,
             };
-            is_there && problem.affects_traffic() && problem.severity > ProblemSeverity::Notice
+            // These causes eject no pod.
+            let is_unrelated = matches!(
+                problem.code,
+                Code::HighLatency
+                    | Code::NoRouteMatches
+                    | Code::RouteFailsRequests
+                    | Code::FaultInjected
+                    | Code::CircuitBreakerOpen
+            );
+            is_there
+                && !is_unrelated
+                && problem.affects_traffic()
+                && problem.severity > ProblemSeverity::Notice
         })
     };
     let clusters = backend
@@ -174,7 +186,9 @@ fn ejected<'a>(
         // Only a request ends an ejection, so that of an idle caller outlasts the failure.
         let is_calling = backend.flows.iter().any(|one| one.flow.from_cluster == Some(caller));
         let is_lasting = since.is_some_and(|since| context.facts.now.since(since) >= MIN_EJECTION_PERIOD_MS);
-        if is_lasting && is_calling && (failed > 0 || attempts == 0) && is_in_effect(context, ejection) {
+        // Callers avoid a pod after one failure until their next probe, so that failure alone proves nothing.
+        let is_confirmed = failed > 1 || failed == attempts;
+        if is_lasting && is_calling && is_confirmed && is_in_effect(context, ejection) {
             let evidence = match attempts {
                 0 => "no request arrived in the last minute".to_owned(),
                 _ => format!("{failed} of {attempts} requests failed or got no response"),

@@ -71,7 +71,8 @@ pub(super) fn find<'a>(
         let mut count = sum(errors.iter().map(|one| one.error.count));
         if errors.iter().any(|one| is_denied_connection(one.error)) {
             let relayed = backend.errors.iter().filter(|one| is_relayed_denial(one.error));
-            count = count.max(sum(relayed.map(|one| one.error.count)));
+            // One request may try several connections, so the callers' count is the better one.
+            count = relayed.map(|one| one.error.count).reduce(u64::saturating_add).unwrap_or(count);
         }
         ErrorGroup { backend, example: errors.first()?, count, errors: &errors }.finding(context)
     };

@@ -80,6 +80,11 @@ fn failing_and_slow_applications_are_named() {
             |f| eject(f, 1).served("cart", 1, &[failed(2)]).pass(600),
             "warning high-error-rate cart",
         ),
+        (
+            "ejected beside a slow pod",
+            |f| eject(f, 1).served("cart", 3, &[slow(6, 3_000)]).pass(30),
+            "warning high-error-rate cart, warning high-latency cart",
+        ),
         ("probes are lost", |f| eject(f, 1).pass(30), "warning high-error-rate cart"),
         ("no pod reports", |f| f.sent("client", "cart", &[failed(50)]), "error high-error-rate cart"),
         ("repaired", |f| f.cart(&[failed(50)]).recently(|f| f.cart(&[ok(9)])), "notice high-error-rate cart"),
@@ -119,6 +124,7 @@ fn harmless_traffic_is_no_problem() {
         ("a slow tail", |f| f.cart(&[ok(70), slow(30, 9_000)]), ""),
         ("always slow", |f| f.requests("client", "reports", &[slow(20, 3_000)]).pass(120), ""),
         ("slow for an hour", |f| f.cart(&[slow(20, 3_000)]).pass(3_700), ""),
+        ("one failure", |f| eject(f, 1).served("cart", 1, &[ok(20), failed(1)]).pass(30), ""),
         ("short ejection", |f| eject(f, 1).pass(10), ""),
         ("replaced pod", |f| eject(f, 9).served("cart", 9, &[failed(6)]).pass(30), ""),
     ]);
@@ -209,4 +215,18 @@ fn an_application_behind_an_unreachable_gateway_is_not_said_to_hang() {
         fixture.sent("client", "cart", &[cancelled(50, 0)]).verdict(),
         "error gateway-unreachable west +cart"
     );
+}
+
+#[test]
+fn a_denied_connection_is_one_problem_that_counts_the_callers_requests() {
+    let mut fixture = healthy();
+    fixture.rejected("client", Denied, 30).summary("west").requests.proxy_errors[0].request.clear();
+    fixture.summary("east").requests.edges.clear();
+    fixture.rejected("client", BadRequest, 10).summary("east").requests.proxy_errors[0].cause = Denied;
+    let denied =
+        failure("shop/cart", (ConnectionSide::Called, Some("east")), CallFailureReason::NotAllowed, 30);
+    fixture.summary("west").failures.push(denied);
+    fixture.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 30);
+    assert_eq!(fixture.verdict(), "error caller-not-allowed cart");
+    assert!(fixture.problems()[0].affects.starts_with("10 of 10 requests"));
 }
