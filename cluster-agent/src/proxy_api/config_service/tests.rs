@@ -442,6 +442,7 @@ async fn strict_mtls_persists_after_pod_deletion() {
         mtls: Some(PodMtlsMode::Strict),
         errors: vec![],
         generation: None,
+        spec: Arc::default(),
     };
     let key = PolicyKey { namespace: name("shop"), name: "strict".to_owned() };
     agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Policy(key, policy)));
