@@ -91,8 +91,10 @@ async fn a_tap_shows_what_an_audit_policy_would_refuse() {
         let mut events = poll();
         for path in ["/a", "/admin"] {
             let request = format!("GET {path} HTTP/1.1|Host: cart|Authorization: Bearer secret||");
-            let response = "HTTP/1.1 200 OK|Connection: close|Content-Length: 0||";
-            app.exchange(&mut mesh.connect().await, &request, response).await;
+            let mut client = mesh.send(&request).await;
+            let mut server = app.expect(&request).await;
+            server.send("HTTP/1.1 200 OK|Connection: close|Content-Length: 0||").await;
+            client.expect("HTTP/1.1 200 OK|Content-Length: 0||").await;
             events.extend(poll());
         }
         let seen: Vec<_> = events.iter().map(|one| (&*one.path, one.outcome(), &*one.audit)).collect();
