@@ -86,7 +86,7 @@ fn card(object: &ConfigObject) -> Markup {
                     @if object.federated { (status_badge(HealthLevel::Notice, "federation-wide")) }
                     @for condition in &object.conditions {
                         @let label = format!("{}: {}", condition.kind, if condition.status { "True" } else { "False" });
-                        " " span title=(condition.message) { (status_badge(if condition.ok { HealthLevel::Good } else { HealthLevel::Bad }, &label)) }
+                        " " span title=(condition.message) { (status_badge(if condition.ok { HealthLevel::Notice } else { HealthLevel::Bad }, &label)) }
                     }
                 }
             }
@@ -96,7 +96,7 @@ fn card(object: &ConfigObject) -> Markup {
             @for finding in &object.findings { p.note { (finding) } }
             dl {
                 @if !object.services.is_empty() {
-                    dt { "Applies to" } dd { (comma_separated(object.services.iter().map(|name| service(name)))) }
+                    dt { "Services" } dd { (comma_separated(object.services.iter().map(|name| service(name)))) }
                 }
                 @if !object.description.is_empty() { dt { "Effect" } dd { @for line in &object.description { div { (line) } } } }
             }

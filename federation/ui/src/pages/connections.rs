@@ -16,10 +16,10 @@ pub(crate) fn section<'a>(pairs: impl IntoIterator<Item = &'a Pair>) -> Markup {
     let head = TableHead {
         caption: "New connections of the last minute. One connection can carry many requests",
         text: &["From", "To"],
-        numbers: &["Connections", "Failed", "Connect p50", "p99", "Sent", "Received"],
+        numbers: &["Opened", "Failed", "Connect p50", "p99", "Sent", "Received"],
     };
     let content = html! {
-        @if pairs.is_empty() { p.soft { "No new connections in the last minute. Requests can still use connections that are open." } }
+        @if pairs.is_empty() { p.soft { "No new connections in the last minute. Requests can reuse open connections, or go to a route's backends." } }
         (head.with_rows(pairs.iter().take(MAX_ROWS).copied().map(cells)))
         @if pairs.len() > MAX_ROWS { p.soft { (count(pairs.len() - MAX_ROWS, "quieter row")) " not shown." } }
     };

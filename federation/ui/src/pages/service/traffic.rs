@@ -110,9 +110,10 @@ impl ServiceTraffic {
 
     fn proxy_errors(&self) -> Markup {
         let head = TableHead {
-            caption: "Requests of the last minute that a proxy answered instead of the application",
+            caption: "What proxies refused or answered themselves in the last minute. Both ends can report one refusal, \
+                      and the called end counts every attempt",
             text: &["Cause", "Route or policy", "Caller", "Latest"],
-            numbers: &["Requests"],
+            numbers: &["Count"],
         };
         head.with_rows(self.inbound.proxy_errors.iter().map(|error| {
             html! {
