@@ -129,6 +129,8 @@ pub(super) fn describe_statuses(counts: &RequestCounts, select: impl Fn(&Respons
     statuses.sort_by_key(|(_, count)| Reverse(*count));
     list(statuses.into_iter().map(|(status, _)| match (status.http, status.grpc) {
         (_, Some(code @ 1..)) => format!("gRPC status {code}"),
+        // Proxies count a response that breaks as 502.
+        (502, _) => "status 502 or a closed connection".to_owned(),
         (http @ 400.., _) => format!("status {http}"),
         (0, _) => "a closed connection".to_owned(),
         _ => "a broken response".to_owned(),

@@ -43,6 +43,12 @@ fn failing_pods<'a>(
     requests: &ClusterRequests<'a>,
 ) -> Option<Finding<'a>> {
     let (service, at_pods, seen) = (backend.service, &requests.at_pods.minute, &backend.total.minute);
+    // The caller counts for a pod without a sidecar, and includes its own timeouts. They have a problem of their own.
+    let timed_out =
+        sum(at_pods.statuses.iter().filter(|(status, _)| status.http == 504).map(|(_, count)| *count));
+    if timed_out.min(backend.error_count(cluster, ProxyErrorCause::Timeout)) >= at_pods.failures {
+        return None;
+    }
     let failing: Vec<&IndexedPod<'_>> =
         requests.pods.iter().filter(|pod| pod.counts.minute.failures > 0).collect();
     let outlier = failing.iter().filter(|pod| !is_removed(context, service, cluster, pod.address));

@@ -48,6 +48,11 @@ fn errors_of_proxies_are_named_by_their_cause() {
         ("no rule", |f| f.rejected("client", NoRoute, 50), "error no-route-matches cart"),
         ("backend", |f| f.rejected("client", InvalidRoute, 50), "error route-fails-requests cart"),
         ("abort", |f| f.cart(&[ok(90)]).rejected("client", Injected, 10), "warning fault-injected cart"),
+        (
+            "timeout without a sidecar",
+            |f| f.rejected("client", Timeout, 50).served("cart", 1, &[answered(50, 504)]),
+            "error request-timeout cart",
+        ),
         ("malformed", |f| f.rejected("client", BadRequest, 50), "error client-errors cart"),
         ("unavailable", |f| f.rejected("client", Unavailable, 50), "error high-error-rate cart"),
         (
