@@ -146,8 +146,11 @@ pub struct ProxyErrorRow {
     pub message: String,
     /// The method and the path of the latest request that a rule denied, or that no rule matched.
     pub request: Option<String>,
-    /// The number of requests.
+    /// The number of requests, unless `counts_connections` is set.
     pub requests: u64,
+    /// Whether the called proxy denied whole connections, and `requests` counts those. One request may try several.
+    #[serde(default)]
+    pub counts_connections: bool,
 }
 
 /// A pod, or a whole cluster, that the proxies of one cluster have ejected.

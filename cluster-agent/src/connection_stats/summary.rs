@@ -37,6 +37,8 @@ const MAX_POD_RANGES: usize = 64;
 const MAX_SECTION_ENTRIES: usize = 400;
 /// The bytes for the protobuf tag and length before each entry of a health summary.
 const ENTRY_OVERHEAD_BYTES: usize = 4;
+/// Replaces a method and a path that must not leave the cluster. An empty text would mean that a whole connection was denied.
+const REDACTED_REQUEST: &str = "HTTP requests";
 
 /// The parts of a cluster health summary that do not come from proxy stats.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -155,7 +157,9 @@ fn take_findings(left: &mut usize, all: Vec<ConfigFinding>) -> (Vec<ConfigFindin
 
 fn shared_requests(mut requests: RequestSummary, sharing: ConfigSharing) -> RequestSummary {
     if sharing == ConfigSharing::NamesOnly {
-        requests.proxy_errors.iter_mut().for_each(|error| error.request.clear());
+        for error in requests.proxy_errors.iter_mut().filter(|error| !error.request.is_empty()) {
+            REDACTED_REQUEST.clone_into(&mut error.request);
+        }
     }
     requests
 }

@@ -323,5 +323,5 @@ fn a_cluster_that_opted_out_reports_no_path_of_a_denied_request() {
         let summary = summarize(&mut window, SummaryExtras { sharing, ..SummaryExtras::default() }, 0);
         summary.requests.proxy_errors[0].request.clone()
     });
-    assert_eq!(reported, ["GET /a", ""]);
+    assert_eq!(reported, ["GET /a", "HTTP requests"]);
 }

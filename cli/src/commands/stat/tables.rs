@@ -116,9 +116,11 @@ fn proxy_errors(answer: &Requests) -> String {
         let request = error.request.as_ref().map(|request| format!("{request}: ")).unwrap_or_default();
         let [service, cluster, caller] = [&labels.service, &labels.from_cluster, &labels.from_workload]
             .map(|label| or_dash(label.as_ref()));
-        [service, cluster, caller, error.requests.to_string(), error.cause.clone(), request + &error.message]
+        let unit = if error.counts_connections { "connection" } else { "request" };
+        let count = format!("{} {unit}{}", error.requests, if error.requests == 1 { "" } else { "s" });
+        [service, cluster, caller, count, error.cause.clone(), request + &error.message]
     });
-    let table = output::table(["service", "from cluster", "caller", "requests", "cause", "latest"], rows);
+    let table = output::table(["service", "from cluster", "caller", "count", "cause", "latest"], rows);
     let more = if answer.proxy_errors.len() > MAX_PRINTED_ERRORS {
         " (the most frequent; `-o json` has more)"
     } else {
@@ -158,17 +160,19 @@ mod tests {
         let row = json!({"service": "shop/cart", "requests": 60, "failures": 0, "refused": 60, "encrypted": true,
             "per_second": 1.0, "success_rate": 0, "refused_rate": 1, "p50_us": 0, "p99_us": 0});
         let error = json!({"service": "shop/cart", "cause": "no_route", "message": "no rule", "request": "GET /a", "requests": 60});
+        let denied = json!({"service": "shop/cart", "cause": "denied", "message": "no", "requests": 1, "counts_connections": true});
         let ejection =
             json!({"service": "shop/cart", "cluster": "west", "from_cluster": "east", "proxies": 2});
         let answer = json!({"revision": "1.1", "unanswered": [], "rows": [row], "more": 0, "omitted": 0,
-            "proxy_errors": [error], "ejections": [ejection]});
+            "proxy_errors": [error, denied], "ejections": [ejection]});
         let expected = "\
 SERVICE    SUCCESS  RPS  P50  P99  FAILED  MTLS  REFUSED  CANCELLED  RETRIES
 shop/cart  -        1.0  -    -    0       yes   60       0          0
 
 Errors that the proxies answered themselves:
-SERVICE    FROM CLUSTER  CALLER  REQUESTS  CAUSE     LATEST
-shop/cart  -             -       60        no_route  GET /a: no rule
+SERVICE    FROM CLUSTER  CALLER  COUNT         CAUSE     LATEST
+shop/cart  -             -       60 requests   no_route  GET /a: no rule
+shop/cart  -             -       1 connection  denied    no
 
 Ejected pods:
 SERVICE    CLUSTER  POD  FROM CLUSTER  PROXIES

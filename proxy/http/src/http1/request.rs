@@ -97,7 +97,8 @@ impl<'a> RequestForwarder<'a> {
             if head.is_connect {
                 // Many servers answer it with 200 like any request, and then read the tunnel's bytes as further requests.
                 let details = "CONNECT is not allowed on this port";
-                return Err(ProxyError::new(ProxyErrorKind::Denied, details));
+                let request = RequestView::new(&buffer.bytes[..head.len]);
+                return Err(ProxyError::new(ProxyErrorKind::Denied, details).for_request(&request));
             }
             replace_header(&mut buffer.bytes, &mut head, &identity.name, identity.value.as_ref());
         }
