@@ -103,7 +103,7 @@ impl RequestRecorder for InboundRecorder {
         if self.metrics.sinks.counts_requests() && self.caller.is_some() {
             let sample = RequestSample { status, duration, time_to_head, retries: 0 };
             let pod = PodAttempt { backend: &self.requests.service, address: self.application.ip(), sample };
-            if !self.is_test_call {
+            if !self.is_test_call || !self.metrics.requests.test_calls.try_acquire(Instant::now()) {
                 self.requests.record(&mut self.position, labels, &sample, Some(pod));
             }
             if status.outcome == Outcome::Cancelled {

@@ -7,6 +7,7 @@ mod ejections;
 mod exposition;
 mod proxy_errors;
 mod status;
+mod test_calls;
 
 pub(crate) use edges::{EdgePosition, EdgeRef, PodAttempt, ServiceRequests};
 pub(crate) use status::{RequestSample, RequestStatus};
@@ -26,6 +27,7 @@ use sealane_core::name::ServiceKey;
 use sealane_http::ProxyErrorKind;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
+use test_calls::TestCallBudget;
 
 /// What became of a retry that a route or a TrafficPolicy asked for.
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +76,7 @@ pub(crate) struct RequestMetrics {
     pub(crate) edges: Arc<EdgeTable>,
     pub(crate) proxy_errors: ProxyErrorTable,
     pub(crate) ejected: EjectionTable,
+    pub(crate) test_calls: TestCallBudget,
     retries: Family<RetryLabels, Counter>,
     errors: Family<ErrorLabels, Counter>,
     ejections: Family<ServiceLabels, Counter>,

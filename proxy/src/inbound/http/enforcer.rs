@@ -256,8 +256,10 @@ impl PolicyEnforcer {
 
     /// Counts an error response of the proxy to this caller.
     pub(super) fn record_error(&self, error: &ProxyError) {
+        let is_exempt = self.is_test_call
+            && self.context.metrics.requests.test_calls.try_acquire(Instant::now().into_std());
         let caller = match self.identity() {
-            _ if self.probe.is_some() || self.is_test_call => return,
+            _ if self.probe.is_some() || is_exempt => return,
             Some(identity) => RefusedCaller::Mtls { identity, service: self.service.as_ref() },
             None => RefusedCaller::Plaintext { from: self.from, port: self.application.port() },
         };
