@@ -10,7 +10,7 @@ mod status;
 mod test_calls;
 
 pub(crate) use edges::{EdgePosition, EdgeRef, PodAttempt, ServiceRequests};
-pub(crate) use status::{RequestSample, RequestStatus};
+pub(crate) use status::{GRPC_UNIMPLEMENTED, RequestSample, RequestStatus};
 
 use super::metrics::TrafficDirection;
 use edges::EdgeTable;

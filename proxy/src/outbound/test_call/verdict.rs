@@ -3,6 +3,7 @@
 use crate::config::app_protocol::RequestProtocol;
 use crate::grpc_health::SERVING;
 use crate::outbound::test_observer::{StepFailure, TestObservation, TestStep};
+use crate::telemetry::requests::GRPC_UNIMPLEMENTED;
 use http::StatusCode;
 use sealane_balance::outcome::{AttemptRecord, Outcome};
 use sealane_core::diagnostics::summary::truncate_text;
@@ -11,7 +12,6 @@ use sealane_proto::summary::v1::TestCallFailureReason as Reason;
 use sealane_route::policy::GRPC_CODES;
 
 const GRPC_OK: u8 = 0;
-const GRPC_UNIMPLEMENTED: u8 = 12;
 
 /// Describes a response that passes.
 pub(super) fn judge(

@@ -4,7 +4,7 @@ use sealane_balance::outcome::{AttemptRecord, Outcome};
 use sealane_core::diagnostics::requests::{RequestOutcome, ResponseStatus};
 use std::time::Duration;
 
-const GRPC_UNIMPLEMENTED: u8 = 12;
+pub(crate) const GRPC_UNIMPLEMENTED: u8 = 12;
 /// A response that begins this late, and has no 5xx status, is taken for a long poll or an idle stream.
 const MIN_LONG_POLL_DURATION: Duration = Duration::from_secs(20);
 

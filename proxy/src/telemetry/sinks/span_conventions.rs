@@ -3,7 +3,7 @@
 //! Invariant: the span of every request with the outcome `failure` is an error.
 
 use super::RequestDetail;
-use crate::telemetry::requests::RequestStatus;
+use crate::telemetry::requests::{GRPC_UNIMPLEMENTED, RequestStatus};
 use sealane_core::diagnostics::requests::RequestOutcome;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_route::policy::GRPC_CODES;
@@ -14,7 +14,6 @@ const KNOWN_METHODS: [&str; 10] =
     ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE", "QUERY"];
 const GRPC_OK: u8 = 0;
 const GRPC_CANCELLED: u8 = 1;
-const GRPC_UNIMPLEMENTED: u8 = 12;
 /// The errors of a server's span: `UNKNOWN`, `DEADLINE_EXCEEDED`, `UNIMPLEMENTED`, `INTERNAL`, `UNAVAILABLE` and `DATA_LOSS`.
 const GRPC_SERVER_ERRORS: [u8; 6] = [2, 4, 12, 13, 14, 15];
 

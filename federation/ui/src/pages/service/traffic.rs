@@ -121,7 +121,7 @@ impl ServiceTraffic {
                 td { (error.object.as_deref().unwrap_or(NO_VALUE)) }
                 td { (requests::caller(&error.labels)) }
                 td { @if let Some(request) = &error.request { div { code { (request) } } } (error.message) }
-                td.number { (error.requests) }
+                td.number { (error.requests) @if error.counts_connections { " connections" } @else { " requests" } }
             }
         }))
     }
