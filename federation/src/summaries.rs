@@ -118,6 +118,8 @@ struct SummaryServiceInner {
     /// For each server, when it last answered a request for its summaries and health, or when it first failed to.
     last_responses: Mutex<BTreeMap<ServerId, LastResponse>>,
     questions: Arc<Semaphore>,
+    /// Queries to all replicas have their own limit, so that web pages take no permit from test calls and logs.
+    replica_queries: Semaphore,
 }
 
 impl fmt::Debug for SummaryService {
@@ -142,6 +144,7 @@ impl SummaryService {
             gathered: tokio::sync::Mutex::default(),
             last_responses: Mutex::default(),
             questions: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
+            replica_queries: Semaphore::new(MAX_CONCURRENT_QUERIES),
         }))
     }
 
