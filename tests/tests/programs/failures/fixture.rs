@@ -129,6 +129,8 @@ impl FailureFixture {
         for (_, entry) in &self.east.pod("client")?.spec.calls {
             callers.spawn(calling(*entry));
         }
+        // One client gives up on only four to six requests in the recent window, and a hang needs five.
+        callers.spawn(calling(self.east.pod("client")?.calls("shop/hang:80")?));
         for name in ["ledger.bank.svc", "keys.shop.svc"] {
             callers.spawn(asking(self.dns, name));
         }
@@ -150,7 +152,7 @@ impl FailureFixture {
         wait::until_true("the servers have seen shop/hang answer", sealane_lab::WAIT_TIMEOUT, async || {
             let seen: sealane_api::requests::ServiceRequests =
                 self.federation.client()?.get("requests/shop/hang").await?;
-            Ok(seen.pods.iter().any(|pod| pod.requests >= 15))
+            Ok(seen.pods.iter().any(|pod| pod.requests >= 30))
         })
         .await
         .map(drop)
