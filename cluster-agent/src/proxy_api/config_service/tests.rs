@@ -93,8 +93,7 @@ impl ConfigServiceFixture {
         let ca = Arc::new(ClusterCa::open(&state, &name("east.fed"), None).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (trust_domain, root) = ("east.fed".to_owned(), ca.root_pem());
-        let agent = vec![address.clone()];
+        let (agent, trust_domain, root) = (vec![address.clone()], "east.fed".to_owned(), ca.root_pem());
         state.set_serving(&ServingInfo { agent, trust_domain, root, api_server: None }).unwrap();
         let mut world = ConfigTestState::new(
             held(1, vec![exported("shop/cart", &["west"])]),
