@@ -240,7 +240,7 @@ mod tests {
             "severity": "warning",
             "subject": {"kind": "pod", "name": "shop/cart-1", "cluster": "west"},
             "since": "2026-11-21T00:00:00Z",
-            "affects": "calls",
+            "affects": "calls", "affected_services": [],
             "message": "it is lost",
             "next_step": "look",
             "docs": "/ui/problems/proxy-outdated",

@@ -158,6 +158,8 @@ async fn every_response_matches_openapi_schema() {
             ("/api/v1/traffic", "/api/v1/traffic", 200),
             ("/api/v1/traffic", "/api/v1/traffic?service=shop/cart&cluster=east", 200),
             ("/api/v1/traffic", "/api/v1/traffic?service=cart", 400),
+            ("/api/v1/routes", "/api/v1/routes", 200),
+            ("/api/v1/policies", "/api/v1/policies?service=shop/cart", 200),
             ("/api/v1/trust", "/api/v1/trust", 200),
             ("/api/v1/explain/{namespace}/{name}", "/api/v1/explain/shop/none?from=east", 200),
             ("/api/v1/explain/{namespace}/{name}", "/api/v1/explain/shop/cart?from=north", 404),
@@ -175,7 +177,7 @@ async fn every_response_matches_openapi_schema() {
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=north", 404),
             ("/api/v1/what-if", "/api/v1/what-if", 400),
             ("/api/v1/requests", "/api/v1/requests?by=edge&namespace=shop&cluster=east", 200),
-            ("/api/v1/requests", "/api/v1/requests?by=pod", 400),
+            ("/api/v1/requests", "/api/v1/requests?by=node", 400),
             ("/api/v1/requests/{namespace}/{name}", "/api/v1/requests/shop/cart", 200),
             // A tap and a backup are not one JSON document, so only their error responses are checked.
             ("/api/v1/tap", "/api/v1/tap?service=cart", 400),
