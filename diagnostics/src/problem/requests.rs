@@ -22,6 +22,9 @@ use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use finding::Finding;
 use index::RequestIndex;
 
+/// The route under which proxies report the copies that they send to a mirror.
+const MIRROR_ROUTE: &str = "mirror";
+
 /// What the requests show, before it is compared with the other problems.
 pub(super) struct RequestDiagnosis<'a> {
     index: RequestIndex<'a>,
@@ -56,9 +59,16 @@ impl<'a> RequestDiagnosis<'a> {
             })
     }
 
+    fn gets_only_copies(&self, problem: &Problem) -> bool {
+        let backend = problem.subject.service().and_then(|service| self.index.backends.get(service));
+        backend.is_some_and(|backend| {
+            !backend.flows.is_empty() && backend.flows.iter().all(|one| one.flow.edge.route == MIRROR_ROUTE)
+        })
+    }
+
     /// Returns the `other` problems, and those of requests that none of them explains.
     pub(super) fn merge(
-        self,
+        mut self,
         context: &DiagnosisContext<'a>,
         calls: &FailureIndex<'a>,
         other: Vec<Problem>,
@@ -68,7 +78,7 @@ impl<'a> RequestDiagnosis<'a> {
             (known.problem.severity, known.is_ongoing) = (ProblemSeverity::Notice, false);
         }
         let others = all.len();
-        for finding in self.findings {
+        for finding in std::mem::take(&mut self.findings) {
             match all[..others].iter_mut().find(|known| finding.repeats(&known.problem)) {
                 Some(known) => known.absorb(finding),
                 None => all.push(finding),
@@ -81,6 +91,12 @@ impl<'a> RequestDiagnosis<'a> {
         }
         let mut problems = chains::collapse(&self.index, all);
         for problem in &mut problems {
+            if problem.affects_traffic() && self.gets_only_copies(problem) {
+                problem.severity = problem.severity.min(ProblemSeverity::Warning);
+                problem.affects =
+                    "no caller: the service gets only mirrored requests, whose responses are discarded"
+                        .to_owned();
+            }
             if problem.affects_traffic() && problem.code != Code::FaultInjected {
                 let dialled = self.index.services_routed_to(problem.services());
                 problem.affected_services.extend(dialled);

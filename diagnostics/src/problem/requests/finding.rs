@@ -5,6 +5,7 @@ use crate::problem::formatting::{join_nonempty, list, quote_untrusted};
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_core::diagnostics::requests::{EdgeEnd, RequestCounts, ResponseStatus};
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_route::policy::GRPC_CODES;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -128,7 +129,7 @@ pub(super) fn describe_statuses(counts: &RequestCounts, select: impl Fn(&Respons
     let mut statuses: Vec<_> = counts.statuses.iter().filter(|(status, _)| select(status)).collect();
     statuses.sort_by_key(|(_, count)| Reverse(*count));
     list(statuses.into_iter().map(|(status, _)| match (status.http, status.grpc) {
-        (_, Some(code @ 1..)) => format!("gRPC status {code}"),
+        (_, Some(code @ 1..)) => format!("gRPC {}", GRPC_CODES.get(usize::from(code)).unwrap_or(&"UNKNOWN")),
         // Proxies count a response that breaks as 502.
         (502, _) => "status 502 or a closed connection".to_owned(),
         (http @ 400.., _) => format!("status {http}"),

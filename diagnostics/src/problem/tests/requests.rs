@@ -22,6 +22,18 @@ fn canary<'a>(fixture: &'a mut DiagnosisFixture, batches: &[Batch]) -> &'a mut D
 }
 
 #[test]
+fn a_failing_mirror_is_no_outage() {
+    check(&[(
+        "mirror",
+        |f| {
+            f.cart(&[failed(50)]).summary("east").requests.edges[0].0.route = "mirror".to_owned();
+            f
+        },
+        "warning high-error-rate cart",
+    )]);
+}
+
+#[test]
 fn errors_of_proxies_are_named_by_their_cause() {
     check(&[
         ("denial", |f| f.rejected("client", Denied, 50), "error caller-not-allowed cart"),

@@ -120,7 +120,13 @@ impl<'a> RequestRows<'a> {
         filter: RequestFilter,
     ) -> Self {
         let mut flows = flows(summaries.iter().map(|(cluster, summary)| (*cluster, *summary)));
-        flows.retain(|flow| filter.admits(&RowKey::of_flow(flow)));
+        // A request that found no endpoint has no called cluster. It concerns each cluster that exports its backend.
+        let asked = filter.cluster.as_ref().and_then(|name| state.cluster_named(name));
+        flows.retain(|flow| {
+            let exporter = asked.filter(|cluster| state.shard(&flow.edge.backend, cluster.id).is_some());
+            let to = in_cluster(flow.to_cluster.or(exporter.map(|cluster| &cluster.name)));
+            filter.admits(&RowKey { to, ..RowKey::of_flow(flow) })
+        });
         let routed = flows.iter().filter(|flow| Some(&flow.edge.service) == filter.service.as_ref());
         let backends = routed.map(|flow| &flow.edge.backend).collect();
         RequestRows { state, summaries, filter, flows, backends }

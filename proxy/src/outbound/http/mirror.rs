@@ -41,6 +41,7 @@ pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBacke
         };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;
+        dispatch.recorder.is_mirror = true;
         dispatch.selector.set_backend(Some(backend), Default::default());
         let is_answered = forward_mirror(receiver, client.limits(), dispatch).await;
         let result = if is_answered { MirrorResult::Answered } else { MirrorResult::Dropped };

@@ -15,10 +15,14 @@ use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The label `route` of a request's copy.
+const MIRROR_ROUTE: &str = "mirror";
+
 pub(super) struct OutboundRecorder {
     began: Instant,
     /// The port's rules, and the position of the one that matched.
     pub(super) rule: Option<(Arc<RouteMatcher>, usize)>,
+    pub(super) is_mirror: bool,
     /// The target of the last attempt, in the port's balancer.
     target: Option<usize>,
     /// The status of the last attempt, from its end until it is known that another follows.
@@ -59,6 +63,7 @@ impl OutboundRecorder {
         OutboundRecorder {
             began: Instant::now(),
             rule: None,
+            is_mirror: false,
             target: None,
             ended: None,
             retries: 0,
@@ -151,9 +156,13 @@ impl OutboundRecorder {
         let mtls = dial.and_then(|dial| dial.mtls.as_ref());
         let is_foreign = choice.is_some_and(|choice| matches!(choice.via, UpstreamRoute::Foreign(..)));
         let workload = client.delegated.as_ref().map(|delegated| &delegated.workload);
+        let without_rule = if self.is_mirror { MIRROR_ROUTE } else { "" };
         EdgeRef {
             backend: selector.backend.as_ref(),
-            route: self.rule.as_ref().map_or("", |(matcher, at)| &matcher.routes().rules[*at].route),
+            route: self
+                .rule
+                .as_ref()
+                .map_or(without_rule, |(matcher, at)| &matcher.routes().rules[*at].route),
             peer_cluster: choice.map(|choice| &choice.cluster),
             peer_workload: mtls.and_then(|mtls| mtls.peer_name(is_foreign)),
             workload: workload.map(|own| (own.namespace.as_str(), own.account.as_str())),

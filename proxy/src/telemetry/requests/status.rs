@@ -96,8 +96,12 @@ impl RequestSample {
     pub(super) fn latency(&self) -> Option<Duration> {
         let (status, latency) = (self.status, self.time_to_head.unwrap_or(self.duration));
         let is_finished = matches!(status.class(), RequestOutcome::Success | RequestOutcome::Failure);
+        // Clients end healthy streams by cancelling them.
+        let is_ended_stream = status.class() == RequestOutcome::Cancelled
+            && status.grpc.is_none()
+            && self.time_to_head.is_some();
         let is_long_poll = latency >= MIN_LONG_POLL_DURATION && status.http < 500;
-        (is_finished && status.http != 0 && !is_long_poll).then_some(latency)
+        ((is_finished || is_ended_stream) && status.http != 0 && !is_long_poll).then_some(latency)
     }
 }
 
@@ -146,6 +150,7 @@ mod tests {
         for (record, head, end, expected) in [
             (response(200, None), None, 3, Some(3)),
             (response(200, Some(0)), Some(1), 600, Some(1)),
+            (interrupted(200, None, Outcome::Cancelled), Some(1), 600, Some(1)),
             (response(200, Some(0)), Some(60), 60, None),
             (interrupted(504, None, Outcome::Timeout), None, 60, Some(60)),
             (interrupted(0, None, Outcome::Cancelled), None, 5, None),
