@@ -169,13 +169,15 @@ impl ChangeHistory {
             .collect()
     }
 
-    /// The last change of the exports, routes or policies of a service, written `namespace/name`. Reads no file.
-    pub(crate) fn last_change(&self, service: &str) -> Option<HistoryLogEntry> {
+    /// The last change of the exports, routes or policies of a service, written `namespace/name`, up to `until`. Reads no file.
+    pub(crate) fn last_change(&self, service: &str, until: Millis) -> Option<HistoryLogEntry> {
         let HistoryReadState { service_changes, retained_since, .. } = self.written().clone();
         let config = self.config();
-        let applied =
-            service_changes.iter().rfind(|entry| entry.name == service && !config.has_report_of(entry));
-        let latest = applied.into_iter().chain(config.last_change(service)).max_by_key(|entry| entry.at);
+        let applied = service_changes
+            .iter()
+            .rfind(|entry| entry.name == service && entry.at <= until.0 && !config.has_report_of(entry));
+        let latest =
+            applied.into_iter().chain(config.last_change(service, until)).max_by_key(|entry| entry.at);
         latest.filter(|entry| entry.at >= retained_since.0).cloned()
     }
 

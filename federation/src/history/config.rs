@@ -55,6 +55,14 @@ impl ClusterLog {
         self.records.values().map(|(_, record)| record)
     }
 
+    fn last_change(&self, service: &str, until: Millis) -> Option<&Arc<ConfigRecord>> {
+        let latest = self.latest_by_service.get(service)?;
+        if latest.at <= until.0 {
+            return Some(latest);
+        }
+        self.iter().rfind(|record| record.at <= until.0 && record.services.contains(service))
+    }
+
     /// Whether a record is new. If two servers received one change, the earlier record wins.
     fn lacks(&self, record: &ConfigRecord) -> bool {
         let is_evicted = self.time_by_id.get(&EVICTION_ID).is_some_and(|until| record.at <= *until);
@@ -170,8 +178,8 @@ impl ConfigLog {
         (page, self.head)
     }
 
-    pub(super) fn last_change(&self, service: &str) -> Option<&HistoryLogEntry> {
-        let latest = self.clusters.values().filter_map(|log| log.latest_by_service.get(service));
+    pub(super) fn last_change(&self, service: &str, until: Millis) -> Option<&HistoryLogEntry> {
+        let latest = self.clusters.values().filter_map(|log| log.last_change(service, until));
         latest.max_by_key(|record| record.order())?.entry.as_ref()
     }
 

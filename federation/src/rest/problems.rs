@@ -188,7 +188,9 @@ pub(super) fn unanswered(collected: &CollectedObservations) -> Vec<u64> {
 pub(super) fn to_api_problems(serving: &ServerContext, problems: &[Problem]) -> Vec<api::Problem> {
     problems
         .iter()
-        .map(|problem| last_change::with_last_change(&serving.history, to_api_problem(problem)))
+        .map(|problem| {
+            last_change::with_last_change(&serving.history, to_api_problem(problem), problem.since)
+        })
         .collect()
 }
 

@@ -48,7 +48,10 @@ fn a_change_is_listed_once_for_its_parents_and_backends() {
     assert_eq!(list(&log, "shop/cart", applied.to_vec()), ["west: raft", "west: a", "west: b", "east: raft"]);
     assert_eq!(list(&log, "shop/v2", Vec::new()), ["west: a", "west: b"]);
     assert!(list(&log, "shop/other", Vec::new()).is_empty());
-    assert_eq!(log.last_change("shop/v2"), record("west", 900_001, "b").entry.as_ref());
+    assert_eq!(log.last_change("shop/v2", Millis(u64::MAX)), record("west", 900_001, "b").entry.as_ref());
+    let first = record("west", 900_000, "a");
+    assert_eq!(log.last_change("shop/v2", Millis(first.at)), first.entry.as_ref());
+    assert_eq!(log.last_change("shop/v2", Millis(first.at - 1)), None);
 }
 
 #[test]
