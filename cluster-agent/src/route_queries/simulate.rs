@@ -11,6 +11,7 @@ use sealane_core::model::routing::{FederatedObject, FederatedRouting};
 use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::time::Millis;
 use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
+use sealane_route::table::Rule;
 use std::collections::BTreeSet;
 
 /// A parent, and the callers' namespace if they have a consumer route.
@@ -133,6 +134,15 @@ fn compare(
             ));
         }
         if !is_same {
+            if old_routes
+                .iter()
+                .flatten()
+                .any(|rule| new_routes.iter().flatten().any(|other| changes_settings(rule, other)))
+            {
+                simulation.warnings.push(format!(
+                    "{parent} port {port}: the matches, filters, timeouts or retries of a rule would change; shares do not show those"
+                ));
+            }
             simulation.changes.push(SharesChange {
                 cluster: before.cluster.to_string(),
                 caller_namespace: namespace.as_ref().map(ToString::to_string),
@@ -143,6 +153,17 @@ fn compare(
             });
         }
     }
+}
+
+/// Whether these are two versions of one rule that differ in more than their backends.
+fn changes_settings<B: PartialEq>(old: &Rule<B>, new: &Rule<B>) -> bool {
+    old.route == new.route
+        && old.index == new.index
+        && (old.matches != new.matches
+            || old.server_names != new.server_names
+            || old.filters != new.filters
+            || old.timeouts != new.timeouts
+            || old.retry != new.retry)
 }
 
 /// The exports of this cluster whose objects would change.

@@ -10,7 +10,8 @@ use sealane_core::compute::{RoutingOwnerChange, routing_owner};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, State};
-use std::collections::BTreeMap;
+use sealane_core::text::name_list;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most importing clusters that one request simulates.
 pub(super) const MAX_SIMULATED_IMPORTERS: usize = 100;
@@ -20,6 +21,8 @@ pub(super) const MAX_SIMULATED_IMPORTERS: usize = 100;
 pub(super) struct SimulatedShares {
     pub(super) changes: Vec<SharesChange>,
     pub(super) warnings: Vec<String>,
+    /// The clusters whose agents gave each warning.
+    clusters_by_warning: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl SimulatedShares {
@@ -27,8 +30,18 @@ impl SimulatedShares {
         let changes = simulation.changes.into_iter();
         self.changes.extend(changes.map(|change| SharesChange { cluster: cluster.to_string(), ..change }));
         let warnings = simulation.warnings.into_iter().chain(confirmed(state, &simulation.findings));
-        self.warnings.extend(warnings.map(|warning| format!("in {cluster}: {warning}")));
+        for warning in warnings {
+            self.clusters_by_warning.entry(warning).or_default().insert(cluster.to_string());
+        }
     }
+}
+
+/// One line for a warning, however many clusters gave it.
+fn warning_line(warning: &str, clusters: &BTreeSet<String>) -> String {
+    let mut names = clusters.iter().map(String::as_str);
+    let first = names.next().unwrap_or_default();
+    let others = if clusters.len() > 1 { format!(" (also in {})", name_list(names)) } else { String::new() };
+    format!("in {first}: {warning}{others}")
 }
 
 fn simulation(answers: Option<ReplicaAnswers>) -> Result<Simulation, String> {
@@ -86,6 +99,9 @@ pub(super) async fn simulate(
             Err(why) => shares.warnings.push(format!("{name} was not simulated: {why}")),
         }
     }
+    for (warning, clusters) in &shares.clusters_by_warning {
+        shares.warnings.push(warning_line(warning, clusters));
+    }
     Ok(shares)
 }
 
@@ -105,4 +121,16 @@ pub(super) fn owner_warning(change: &RoutingOwnerChange) -> String {
         "the right to send routes for {service} would move from {before} to {after} (federation-wide objects: \
          {objects_before} from {before}, then {objects_after} from {after})"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_names_all_its_clusters() {
+        assert_eq!(warning_line("why", &BTreeSet::from(["west".to_owned()])), "in west: why");
+        let clusters = BTreeSet::from(["west", "east", "north"].map(str::to_owned));
+        assert_eq!(warning_line("why", &clusters), "in east: why (also in north, west)");
+    }
 }
