@@ -94,8 +94,12 @@ fn only_the_requested_version_can_be_rejected() {
     let mut invalid = own(1);
     invalid.own.as_mut().unwrap().obstacle =
         Some(Obstacle { state: RolloutState::Rejected, reason: "bad".into() });
+    let rejected = invalid.clone();
     let invalid = || facts(vec![invalid.clone()], vec![received(1)]);
     assert_eq!(verdict(invalid()), "west Rejected bad | east InForce");
+    let mut same = received(1);
+    same.received[0].obstacle = Some(Obstacle { state: RolloutState::Pending, reason: "bad".into() });
+    assert_eq!(verdict(facts(vec![rejected], vec![same])), "west Rejected bad | east Rejected bad");
     assert_eq!(
         verdict(RolloutFacts { generation: Some(2), ..invalid() }),
         "west Pending its agent has generation 1"

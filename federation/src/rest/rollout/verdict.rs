@@ -68,6 +68,11 @@ fn pending(reason: impl ToString) -> Obstacle {
     Obstacle { state: RolloutState::Pending, reason: reason.to_string() }
 }
 
+/// An importer cannot tell whether an obstacle is final. If the object's own cluster reports the same one, its state applies.
+fn with_source_state(obstacle: Obstacle, own: &OwnObject) -> Obstacle {
+    own.obstacle.clone().filter(|source| source.reason == obstacle.reason).unwrap_or(obstacle)
+}
+
 /// All that a verdict depends on.
 pub(super) struct RolloutFacts {
     pub(super) reports: BTreeMap<ClusterName, ClusterReport>,
@@ -191,7 +196,9 @@ impl RolloutFacts {
                     .iter()
                     .find(|received| received.service == **service)
                 {
-                    Some(received) if received.digest == own.digest => received.obstacle.clone(),
+                    Some(received) if received.digest == own.digest => {
+                        received.obstacle.clone().map(|obstacle| with_source_state(obstacle, own))
+                    }
                     Some(_) => Some(pending("its agent has another version")),
                     None => Some(pending(format!("its agent has not received it, or cannot reach {source}"))),
                 };
