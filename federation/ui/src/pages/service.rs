@@ -21,6 +21,7 @@ use sealane_api::requests::{RequestPoint, ServiceRequests};
 use sealane_api::{Explanation, History, OneService, Problems, Service, Traffic};
 use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
+use sealane_diagnostics::history::Kind;
 use sealane_trust::clock;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -180,7 +181,9 @@ impl ServicePage {
 
     fn charts(&self, params: &ServicePageParams, now: Millis) -> Markup {
         let changes = self.changes.as_ref().map_or(&[][..], |found| &found.entries);
-        let timeline = Timeline { points: &self.points, changes, range: self.range, now };
+        let changes: Vec<_> =
+            changes.iter().filter(|entry| entry.code != Kind::TapStarted.as_str()).cloned().collect();
+        let timeline = Timeline { points: &self.points, changes: &changes, range: self.range, now };
         html! {
             section aria-labelledby="requests" {
                 .toolbar {
