@@ -1,6 +1,6 @@
 //! `sealane routes` and `sealane policies`: the objects of all clusters, with their conditions and findings.
 
-use super::stat::explain_old_server;
+use super::stat::{check_known, explain_old_server};
 use super::watch::WatchArgs;
 use anyhow::Result;
 use sealane_api::config_objects::{ConfigCategory, ConfigObject, ConfigObjects, ObjectCondition};
@@ -52,7 +52,7 @@ pub struct ConfigListArgs {
 /// Prints the objects of a category.
 ///
 /// # Errors
-/// Fails if no server responds, or there is no such cluster.
+/// Fails if no server responds, or there is no such cluster. `routes` also fails for an unknown service.
 pub async fn run(
     client: &StatusClient,
     category: ConfigCategory,
@@ -71,6 +71,12 @@ pub async fn run(
     };
     let answer: ConfigObjects =
         client.get(format!("{noun}?{filters}").trim_end_matches('?')).await.map_err(explain_old_server)?;
+    let is_empty = answer.objects.is_empty() && answer.unlisted.is_empty();
+    if let Some(service) =
+        args.service.as_ref().filter(|_| is_empty && matches!(category, ConfigCategory::Routes))
+    {
+        check_known(client, service).await?;
+    }
     output::print(format, &answer, |answer| text(answer, noun, args))
 }
 

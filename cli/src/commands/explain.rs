@@ -46,7 +46,8 @@ fn verdict(e: &Explanation) -> String {
     }
     match e.ready {
         Some(true) if e.causes.is_empty() => text.push_str("ready: clients can connect\n"),
-        Some(true) if e.has_unaffected_endpoint() => text.push_str("ready, but some traffic may fail\n"),
+        Some(true) if uses_unaffected_cluster(e) => text.push_str("ready, but some traffic may fail\n"),
+        Some(true) if e.has_unaffected_endpoint() => text.push_str("ready, but some or all traffic fails\n"),
         Some(true) => text.push_str("ready, but traffic fails\n"),
         Some(false) => text.push_str("not ready: clients cannot connect\n"),
         None => {}
@@ -58,6 +59,13 @@ fn verdict(e: &Explanation) -> String {
         text.push_str(&format!("  {line}\n"));
     }
     text
+}
+
+/// Whether traffic goes to a cluster that no cause names.
+fn uses_unaffected_cluster(e: &Explanation) -> bool {
+    let mut others = e.clone();
+    others.decisions.retain(|decision| e.causes.iter().all(|cause| cause.cluster != decision.cluster));
+    others.has_unaffected_endpoint()
 }
 
 fn shares(e: &Explanation) -> String {

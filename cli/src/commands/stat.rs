@@ -70,7 +70,7 @@ pub async fn run(client: &StatusClient, args: &StatArgs, format: OutputFormat) -
 }
 
 /// The servers know a service by its export, its routes or its requests.
-async fn check_known(client: &StatusClient, service: &ServiceKey) -> Result<()> {
+pub(super) async fn check_known(client: &StatusClient, service: &ServiceKey) -> Result<()> {
     let seen: ServiceRequests = client.get(&format!("requests/{service}")).await?;
     if !(seen.points.is_empty() && seen.pods.is_empty() && seen.routing_objects.is_empty()) {
         return Ok(());

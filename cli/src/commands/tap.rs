@@ -28,7 +28,7 @@ Examples:
   sealane tap shop/cart --method POST --path /checkout --from east
   sealane tap shop/cart --count 100 -o json | jq -r .path
 
-A request appears once for each end that has a proxy: `out` is the caller's, and `in` the called one's. A cluster must allow taps \
+A request appears when it ends, once for each end that has a proxy: `out` is the caller's, and `in` the called one's. A cluster must allow taps \
 with the chart's value telemetry.allowTap, or the agent's --allow-tap. Only administrators may tap, and `sealane history` shows it.";
 
 /// Arguments of `sealane tap`.
@@ -202,7 +202,7 @@ fn text(request: &TappedRequest) -> String {
         (!request.reason.is_empty()).then(|| format!("reason: {}", request.reason)),
         (!request.audit.is_empty()).then(|| format!("audit: would be refused by {}", request.audit)),
     ];
-    let time = at.split_once('T').map_or(at.as_str(), |(_, time)| time);
+    let time = time_of_day(at);
     one_line(
         [format!("{time} {side} {ends}"), what]
             .into_iter()
@@ -210,4 +210,23 @@ fn text(request: &TappedRequest) -> String {
             .collect::<Vec<_>>()
             .join("  "),
     )
+}
+
+/// The time of an RFC 3339 timestamp, with three decimals so that lines align.
+fn time_of_day(at: &str) -> String {
+    let time = at.split_once('T').map_or(at, |(_, time)| time);
+    let Some(utc) = time.strip_suffix('Z') else { return time.to_owned() };
+    let (seconds, fraction) = utc.split_once('.').unwrap_or((utc, ""));
+    format!("{seconds}.{fraction:0<3}Z")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_three_decimals() {
+        assert_eq!(time_of_day("2027-01-01T09:01:20.08Z"), "09:01:20.080Z");
+        assert_eq!(time_of_day("2027-01-01T09:01:20Z"), "09:01:20.000Z");
+    }
 }

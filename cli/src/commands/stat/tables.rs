@@ -116,6 +116,10 @@ fn proxy_errors(answer: &Requests) -> String {
         let request = error.request.as_ref().map(|request| format!("{request}: ")).unwrap_or_default();
         let [service, cluster, caller] = [&labels.service, &labels.from_cluster, &labels.from_workload]
             .map(|label| or_dash(label.as_ref()));
+        let service = match &labels.backend {
+            Some(backend) if *backend != service => format!("{service} -> {backend}"),
+            _ => service,
+        };
         let unit = if error.counts_connections { "connection" } else { "request" };
         let count = format!("{} {unit}{}", error.requests, if error.requests == 1 { "" } else { "s" });
         [service, cluster, caller, count, error.cause.clone(), request + &error.message]
@@ -153,6 +157,15 @@ mod tests {
         let expected = "SERVICE    ROUTE  BACKEND  SUCCESS  RPS   P50    P99   FAILED  MTLS  REFUSED  CANCELLED  RETRIES\n\
                         shop/cart  -      shop/v2  99.5%    20.0  1.8ms  2.4s  6       yes   0        0          0";
         assert_eq!(text(&serde_json::from_value(answer).unwrap(), StatGrouping::Route), expected);
+    }
+
+    #[test]
+    fn a_proxy_error_names_a_backend_that_is_another_service() {
+        let error = |backend: &str| json!({"service": "shop/cart", "backend": backend, "cause": "timeout", "message": "late", "requests": 1});
+        let answer = json!({"revision": "1.1", "unanswered": [], "rows": [], "more": 0, "omitted": 0,
+            "proxy_errors": [error("shop/cart"), error("shop/v2")]});
+        let table = proxy_errors(&serde_json::from_value(answer).unwrap());
+        assert!(table.contains("shop/cart -> shop/v2") && !table.contains("-> shop/cart"), "{table}");
     }
 
     #[test]
