@@ -11,6 +11,7 @@ mod finding;
 mod index;
 mod pods;
 mod proxy_errors;
+mod routing;
 mod unattributed;
 
 pub use baseline::TrafficHistory;
@@ -97,10 +98,7 @@ impl<'a> RequestDiagnosis<'a> {
                     "no caller: the service gets only mirrored requests, whose responses are discarded"
                         .to_owned();
             }
-            if problem.affects_traffic() && problem.code != Code::FaultInjected {
-                let dialled = self.index.services_routed_to(problem.services());
-                problem.affected_services.extend(dialled);
-            }
+            routing::adjust_impact(&self.index, problem);
             if let Some(subject) = problem.subject.service() {
                 problem.affected_services.remove(subject);
             }

@@ -28,7 +28,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests
         let Some(usual) = context.facts.traffic_history.baseline(service, Some(cluster)) else { continue };
         let comparison = Comparison { service, cluster, requests, usual };
         findings.extend(
-            comparison.silence().or_else(|| comparison.slowdown()).or_else(|| comparison.rejections()),
+            comparison.silence().or_else(|| comparison.slowdown()).or_else(|| comparison.rejections(backend)),
         );
     }
     findings
@@ -144,15 +144,31 @@ impl<'a> Comparison<'a, '_> {
         Some(Finding { symptom, ..Finding::counted(problem, true) })
     }
 
-    fn rejections(&self) -> Option<Finding<'a>> {
+    fn rejections(&self, backend: &BackendRequests<'_>) -> Option<Finding<'a>> {
         let Comparison { service, cluster, requests, .. } = self;
         let seen = Some(&requests.at_callers.minute).filter(|seen| self.usual.is_rejecting(seen))?;
-        // Asking for what does not exist is often harmless, unlike 401 or 429 for every request.
+        let rejected = backend
+            .flows
+            .iter()
+            .filter(|one| one.flow.to_cluster == Some(self.cluster) && client_errors(&one.counts.minute) > 0);
+        let routes: BTreeSet<&str> =
+            rejected.map(|one| one.flow.edge.route.as_str()).filter(|route| !route.is_empty()).collect();
+        let routes = list(routes.into_iter().map(quote_untrusted));
+        let advice = if routes.is_empty() {
+            "read the application's log, and look for a new version of it or of its callers".to_owned()
+        } else {
+            format!("check the filters and backends of the route {routes}, and look for a new version")
+        };
+        // Asking for what does not exist is often harmless, unless a route may have changed the path or the backend.
         let (top, _) = seen.statuses.iter().max_by_key(|(_, count)| *count)?;
         let is_not_found = top.http == 404 || top.grpc == Some(GRPC_NOT_FOUND);
         let problem = Problem {
             code: Code::ClientErrors,
-            severity: if is_not_found { ProblemSeverity::Notice } else { ProblemSeverity::Warning },
+            severity: if is_not_found && routes.is_empty() {
+                ProblemSeverity::Notice
+            } else {
+                ProblemSeverity::Warning
+            },
             subject: self.subject(),
             since: None,
             affects: format!("{} of {} requests got a client error", client_errors(seen), seen.requests),
@@ -161,9 +177,7 @@ impl<'a> Comparison<'a, '_> {
                 "{service} in {cluster} answers nearly all requests with {}, which was rare in the last hour",
                 describe_statuses(seen, is_client_error)
             ),
-            next_step: format!(
-                "if that is unexpected, look for a new version, or a route that rewrites the requests. `sealane tap {service}` shows them"
-            ),
+            next_step: format!("if that is unexpected, {advice}. `sealane tap {service}` shows the requests"),
         };
         let symptom = self.symptom(SymptomKind::Failing, client_errors(seen));
         Some(Finding { symptom: Some(symptom), ..Finding::counted(problem, true) })

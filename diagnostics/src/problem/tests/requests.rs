@@ -247,3 +247,28 @@ fn a_denied_connection_is_one_problem_that_counts_the_callers_requests() {
     assert_eq!(fixture.verdict(), "error caller-not-allowed cart");
     assert!(fixture.problems()[0].affects.starts_with("10 of 10 requests"));
 }
+
+#[test]
+fn a_service_without_endpoints_is_a_notice_while_routes_send_its_requests_elsewhere() {
+    let mut fixture = healthy();
+    fixture.world.put("west", vec![put("shop/blue", http())]);
+    assert_eq!(fixture.cart(&[ok(50)]).verdict(), "warning no-endpoints blue");
+    fixture.summary("east").requests.edges[0].0.service = shop("blue");
+    assert_eq!(fixture.verdict(), "notice no-endpoints blue");
+    fixture.fail_calls(("east", None), "shop/blue", CallFailureReason::NoHealthyUpstream, 4);
+    assert_eq!(fixture.verdict(), "error no-endpoints blue");
+}
+
+#[test]
+fn the_problem_of_a_backend_names_the_dialled_service() {
+    let problems = canary(&mut healthy(), &[failed(10)]).problems();
+    assert!(problems[0].affects.ends_with("routes send requests for shop/cart to shop/canary"));
+}
+
+#[test]
+fn a_sudden_404_for_all_requests_of_a_route_is_a_warning_that_names_it() {
+    let mut fixture = healthy();
+    fixture.cart(&[answered(50, 404)]).summary("east").requests.edges[0].0.route.push_str("shop/rewrite");
+    assert_eq!(fixture.verdict(), "warning client-errors cart");
+    assert!(fixture.problems()[0].next_step.contains("the route shop/rewrite"));
+}
