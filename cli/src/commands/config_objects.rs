@@ -72,9 +72,7 @@ pub async fn run(
     let answer: ConfigObjects =
         client.get(format!("{noun}?{filters}").trim_end_matches('?')).await.map_err(explain_old_server)?;
     let is_empty = answer.objects.is_empty() && answer.unlisted.is_empty();
-    if let Some(service) =
-        args.service.as_ref().filter(|_| is_empty && matches!(category, ConfigCategory::Routes))
-    {
+    if let Some(service) = args.service.as_ref().filter(|_| is_empty) {
         check_known(client, service).await?;
     }
     output::print(format, &answer, |answer| text(answer, noun, args))

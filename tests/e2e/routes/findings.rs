@@ -64,8 +64,9 @@ pub(super) async fn check(
     let settings =
         ["clusters: wset, then east", "allow callers in the cluster east, esat", expected[3], expected[5]];
     expect(lab, federation, "policies shop/cart", 0, &settings).await?;
-    for filter in ["--cluster east", "-n bank", "shop/till"] {
+    for filter in ["--cluster east", "-n bank"] {
         expect(lab, federation, &format!("policies {filter}"), 0, &["no policies found"]).await?;
     }
+    expect(lab, federation, "policies shop/crat", 3, &["unknown service shop/crat"]).await?;
     expect(lab, federation, "routes --cluster wset", 3, &["there is no cluster wset"]).await
 }
