@@ -61,8 +61,10 @@ fn shares_and_verdicts_are_those_of_real_proxies() {
             }
             let ejected = [
                 "100% north 100%",
-                "has ejected all pods of shop/stock in west",
+                "1 proxy in east has ejected",
                 "ejected west shop/pod-9-1",
+                "ejected west shop/pod-9-2",
+                "ejected west shop/pod-9-3",
                 "used north shop/pod-10-1",
             ];
             expect(lab, &mesh.federation, "explain shop/stock --from east", 0, &ejected).await?;
