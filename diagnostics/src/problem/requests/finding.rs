@@ -93,7 +93,9 @@ impl Finding<'_> {
         }
         let is_same_cause = match own.code {
             // Without a symptom, the time is lost outside the pods.
-            Code::HighLatency => self.symptom.is_none() && known.code == Code::FaultInjected,
+            Code::HighLatency | Code::RequestTimeout => {
+                self.symptom.is_none() && known.code == Code::FaultInjected
+            }
             code => code == known.code,
         };
         is_same_cause && own.services().any(|service| known.subject.service() == Some(service))

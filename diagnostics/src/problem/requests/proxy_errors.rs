@@ -109,7 +109,10 @@ impl<'a> ErrorGroup<'a, '_> {
             message: self.message(context, cluster),
             next_step: self.next_step(),
         };
-        let symptom = matches!(code, Code::RequestTimeout | Code::CircuitBreakerOpen).then(|| Symptom {
+        // A request that expired in its caller's proxy says nothing about the application.
+        let was_sent = self.errors.iter().any(|one| one.called_cluster().is_some());
+        let is_slow = code == Code::CircuitBreakerOpen || (code == Code::RequestTimeout && was_sent);
+        let symptom = is_slow.then(|| Symptom {
             service,
             clusters: cluster
                 .map_or_else(|| self.backend.clusters.keys().copied().collect(), |one| [one].into()),

@@ -2,6 +2,7 @@
 
 use super::*;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::requests::ProxyErrorCause;
 use sealane_core::diagnostics::summary::InvalidObjectReport;
 
 fn finding(kind: FindingKind, cause: &str, name: &str) -> ConfigFinding {
@@ -60,4 +61,16 @@ fn findings_beyond_the_limit_are_counted() {
         (problems.len(), problems[0].message.as_str()),
         (21, "the agent of east reports 7 more findings")
     );
+}
+
+#[test]
+fn an_injected_delay_explains_only_timeouts_of_requests_that_were_never_sent() {
+    let mut fixture = traffic::healthy();
+    fixture.rejected("client", ProxyErrorCause::Timeout, 50);
+    fixture.summary("east").config_findings.push(finding(FindingKind::FaultInjected, "injects a delay", ""));
+    assert_eq!(fixture.verdict(), "error request-timeout cart, warning fault-injected cart");
+    let requests = &mut fixture.summary("east").requests;
+    requests.edges[0].0.peer_cluster = None;
+    requests.proxy_errors[0].edge.peer_cluster = None;
+    assert_eq!(fixture.verdict(), "error fault-injected cart");
 }
