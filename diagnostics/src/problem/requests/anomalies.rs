@@ -7,7 +7,7 @@ use super::finding::{
     Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, describe_latency, describe_statuses,
     error_rate_severity,
 };
-use super::index::{BackendRequests, ClusterRequests, WindowedCounts, sum};
+use super::index::{BackendRequests, ClusterRequests, IndexedPod, WindowedCounts, sum};
 use crate::problem::context::DiagnosisContext;
 use crate::problem::formatting::{list, pluralize, quote_untrusted};
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
@@ -32,6 +32,19 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests
         );
     }
     findings
+}
+
+/// The requests that these pods got in the last minute.
+fn total(pods: &[&IndexedPod<'_>]) -> RequestCounts {
+    let mut counts = RequestCounts::default();
+    pods.iter().for_each(|pod| counts.add(&pod.counts.minute));
+    counts
+}
+
+/// A phrase such as ` at shop/cart-1`. Empty without pods.
+fn describe_pods(pods: &[&IndexedPod<'_>]) -> String {
+    let names = list(pods.iter().map(|pod| quote_untrusted(pod.name)));
+    if names.is_empty() { names } else { format!(" at {names}") }
 }
 
 /// A backend in one cluster, now and in the last hour.
@@ -62,8 +75,7 @@ impl<'a> Comparison<'a, '_> {
             return None;
         }
         let count = unanswered(&seen.minute).max(unanswered(&requests.at_pods.minute));
-        let names = list(pods.iter().map(|pod| quote_untrusted(pod.name)));
-        let at = if names.is_empty() { names } else { format!(" at {names}") };
+        let at = describe_pods(&pods);
         let problem = Problem {
             code: Code::ApplicationHangs,
             severity: ProblemSeverity::Warning,
@@ -106,12 +118,10 @@ impl<'a> Comparison<'a, '_> {
             }
         };
         let pods: Vec<_> = requests.pods.iter().filter(|pod| is_slow(&pod.counts.minute)).collect();
-        let mut of_pods = RequestCounts::default();
-        pods.iter().for_each(|pod| of_pods.add(&pod.counts.minute));
+        let of_pods = total(&pods);
         let slow = if is_seen { seen } else { pods.first().map(|_| &of_pods)? };
         let is_outside = pods.is_empty() && sum(at_pods.latency) > 0;
-        let names = list(pods.iter().map(|pod| quote_untrusted(pod.name)));
-        let at = if names.is_empty() { names } else { format!(" at {names}") };
+        let at = describe_pods(&pods);
         let mut message = format!(
             "{service} in {cluster} is slow{at}: its p50 is {}, and was {} in the last hour",
             describe_latency(slow.quantile_us(0.5)),
@@ -146,7 +156,16 @@ impl<'a> Comparison<'a, '_> {
 
     fn rejections(&self, backend: &BackendRequests<'_>) -> Option<Finding<'a>> {
         let Comparison { service, cluster, requests, .. } = self;
-        let seen = Some(&requests.at_callers.minute).filter(|seen| self.usual.is_rejecting(seen))?;
+        let pods: Vec<_> =
+            requests.pods.iter().filter(|pod| self.usual.is_rejecting(&pod.counts.minute)).collect();
+        let of_pods = total(&pods);
+        let (seen, at) = if self.usual.is_rejecting(&requests.at_callers.minute) {
+            (&requests.at_callers.minute, String::new())
+        } else if pods.is_empty() {
+            return None;
+        } else {
+            (&of_pods, describe_pods(&pods))
+        };
         let rejected = backend
             .flows
             .iter()
@@ -174,7 +193,7 @@ impl<'a> Comparison<'a, '_> {
             affects: format!("{} of {} requests got a client error", client_errors(seen), seen.requests),
             affected_services: BTreeSet::new(),
             message: format!(
-                "{service} in {cluster} answers nearly all requests with {}, which was rare in the last hour",
+                "{service} in {cluster} answers nearly all requests{at} with {}, which was rare in the last hour",
                 describe_statuses(seen, is_client_error)
             ),
             next_step: format!("if that is unexpected, {advice}. `sealane tap {service}` shows the requests"),

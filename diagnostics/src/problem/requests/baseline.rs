@@ -148,6 +148,12 @@ impl TrafficHistory {
             let dialled = backend.flows.first().map_or(service, |one| &one.flow.edge.service);
             self.sample((service.clone(), None), dialled, &backend.total.minute, now);
             for (&cluster, requests) in &backend.clusters {
+                let usual = self.baseline(service, Some(cluster));
+                if usual.is_some_and(|usual| {
+                    requests.pods.iter().any(|pod| usual.is_rejecting(&pod.counts.minute))
+                }) {
+                    continue;
+                }
                 self.sample(
                     (service.clone(), Some(cluster.clone())),
                     service,

@@ -260,6 +260,14 @@ fn a_service_without_endpoints_is_a_notice_while_routes_send_its_requests_elsewh
 }
 
 #[test]
+fn one_pod_that_rejects_all_its_requests_is_named_and_stays_reported() {
+    let (mut fixture, rejected) = (healthy(), [answered(50, 401)]);
+    fixture.cart(&[ok(50)]).sent("client", "cart", &rejected).served("cart", 2, &rejected).pass(600);
+    assert_eq!(fixture.verdict(), "warning client-errors cart");
+    assert!(fixture.problems()[0].message.contains("requests at shop/cart-2 with status 401"));
+}
+
+#[test]
 fn the_problem_of_a_backend_names_the_dialled_service() {
     let problems = canary(&mut healthy(), &[failed(10)]).problems();
     assert!(problems[0].affects.ends_with("routes send requests for shop/cart to shop/canary"));
