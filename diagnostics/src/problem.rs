@@ -268,7 +268,7 @@ codes! {
     CircuitBreakerOpen = "circuit-breaker-open",
     /// A service has routes, and requests match none of their rules.
     NoRouteMatches = "no-route-matches",
-    /// Proxies refuse malformed requests, or a service has begun to answer nearly all requests with a client error.
+    /// Proxies refuse malformed requests, or a service has begun to answer many requests with a client error.
     ClientErrors = "client-errors",
     /// A service has no ready endpoint anywhere.
     NoEndpoints = "no-endpoints",

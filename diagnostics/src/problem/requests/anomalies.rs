@@ -1,11 +1,13 @@
-//! Requests that do not fail, but differ from the last hour: they are slow, get no response, or get only client errors.
+//! Requests that do not fail, but differ from the last hour: they are slow, get no response, or get many client errors.
 //!
 //! Invariant: each of these is normal for some service, so none is an error, and none is reported without a baseline.
 
-use super::baseline::{Baseline, client_errors, is_client_error, is_silent, unanswered};
+use super::baseline::{
+    Baseline, NEARLY_ALL_PERCENT, client_errors, is_client_error, is_not_found, is_silent, unanswered,
+};
 use super::finding::{
     Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, describe_latency, describe_statuses,
-    error_rate_severity,
+    error_rate_severity, percent,
 };
 use super::index::{BackendRequests, ClusterRequests, IndexedPod, WindowedCounts, sum};
 use crate::problem::context::DiagnosisContext;
@@ -15,14 +17,16 @@ use sealane_core::diagnostics::requests::{ProxyErrorCause, RequestCounts};
 use sealane_core::name::{ClusterName, ServiceKey};
 use std::collections::BTreeSet;
 
-const GRPC_NOT_FOUND: u8 = 5;
+/// The errors that a proxy may answer after it has waited.
+const DELAYED_ERRORS: [ProxyErrorCause; 2] =
+    [ProxyErrorCause::Timeout, ProxyErrorCause::AuthorizationUnavailable];
 
 pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests<'a>) -> Vec<Finding<'a>> {
     let (service, mut findings) = (backend.service, Vec::new());
     for (&cluster, requests) in &backend.clusters {
-        let timeouts = backend.error_count(cluster, ProxyErrorCause::Timeout);
-        // The problem about the timeout has the same cause.
-        if timeouts >= MIN_FAILED_REQUESTS && timeouts >= requests.at_callers.minute.requests / 20 {
+        let errors = sum(DELAYED_ERRORS.map(|cause| backend.error_count(cluster, cause)));
+        // The problem about these errors has the same cause.
+        if errors >= MIN_FAILED_REQUESTS && errors >= requests.at_callers.minute.requests / 20 {
             continue;
         }
         let Some(usual) = context.facts.traffic_history.baseline(service, Some(cluster)) else { continue };
@@ -159,7 +163,10 @@ impl<'a> Comparison<'a, '_> {
         let pods: Vec<_> =
             requests.pods.iter().filter(|pod| self.usual.is_rejecting(&pod.counts.minute)).collect();
         let of_pods = total(&pods);
-        let (seen, at) = if self.usual.is_rejecting(&requests.at_callers.minute) {
+        let is_at_some_pods = pods.len() < requests.pods.len()
+            && percent(client_errors(&of_pods), client_errors(&requests.at_pods.minute))
+                >= NEARLY_ALL_PERCENT;
+        let (seen, at) = if !is_at_some_pods && self.usual.is_rejecting(&requests.at_callers.minute) {
             (&requests.at_callers.minute, String::new())
         } else if pods.is_empty() {
             return None;
@@ -179,11 +186,18 @@ impl<'a> Comparison<'a, '_> {
             format!("check the filters and backends of the route {routes}, and look for a new version")
         };
         // Asking for what does not exist is often harmless, unless a route may have changed the path or the backend.
-        let (top, _) = seen.statuses.iter().max_by_key(|(_, count)| *count)?;
-        let is_not_found = top.http == 404 || top.grpc == Some(GRPC_NOT_FOUND);
+        let (top, _) = seen
+            .statuses
+            .iter()
+            .filter(|(status, _)| is_client_error(status))
+            .max_by_key(|(_, count)| *count)?;
+        let share = match percent(client_errors(seen), seen.requests) {
+            NEARLY_ALL_PERCENT.. => "nearly all".to_owned(),
+            share => format!("{share}% of its"),
+        };
         let problem = Problem {
             code: Code::ClientErrors,
-            severity: if is_not_found && routes.is_empty() {
+            severity: if is_not_found(top) && routes.is_empty() {
                 ProblemSeverity::Notice
             } else {
                 ProblemSeverity::Warning
@@ -193,7 +207,7 @@ impl<'a> Comparison<'a, '_> {
             affects: format!("{} of {} requests got a client error", client_errors(seen), seen.requests),
             affected_services: BTreeSet::new(),
             message: format!(
-                "{service} in {cluster} answers nearly all requests{at} with {}, which was rare in the last hour",
+                "{service} in {cluster} answers {share} requests{at} with {}, which was rare in the last hour",
                 describe_statuses(seen, is_client_error)
             ),
             next_step: format!("if that is unexpected, {advice}. `sealane tap {service}` shows the requests"),

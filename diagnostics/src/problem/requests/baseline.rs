@@ -27,9 +27,13 @@ const MIN_SAMPLE_REQUESTS: u64 = 10;
 /// A latency that just crosses the bound of a histogram bucket can look three times as high.
 const SLOWDOWN_FACTOR: u64 = 4;
 const MIN_SLOWDOWN_US: u64 = 300_000;
-const NEARLY_ALL_PERCENT: u64 = 90;
+pub(super) const NEARLY_ALL_PERCENT: u64 = 90;
 const RARE_PERCENT: u64 = 20;
+const FREQUENT_PERCENT: u64 = 2 * RARE_PERCENT;
+/// Fewer client errors in a minute can reach `FREQUENT_PERCENT` by chance.
+const MIN_FREQUENT_ERRORS: u64 = 20;
 const GRPC_DEADLINE_EXCEEDED: u8 = 4;
+const GRPC_NOT_FOUND: u8 = 5;
 
 /// The requests whose clients gave up before any response, or whose gRPC deadline expired.
 pub(super) fn unanswered(counts: &RequestCounts) -> u64 {
@@ -51,6 +55,18 @@ pub(super) fn is_silent(counts: &RequestCounts) -> bool {
 pub(super) fn is_client_error(status: &ResponseStatus) -> bool {
     status.outcome == RequestOutcome::Success
         && (status.http >= 400 || status.grpc.is_some_and(|code| code != 0))
+}
+
+pub(super) fn is_not_found(status: &ResponseStatus) -> bool {
+    status.http == 404 || status.grpc == Some(GRPC_NOT_FOUND)
+}
+
+/// Whether many requests got a client error other than "not found", which is often a regular answer.
+fn has_frequent_client_errors(counts: &RequestCounts) -> bool {
+    let statuses =
+        counts.statuses.iter().filter(|(status, _)| is_client_error(status) && !is_not_found(status));
+    let errors = sum(statuses.map(|(_, count)| *count));
+    errors >= MIN_FREQUENT_ERRORS && percent(errors, counts.requests) >= FREQUENT_PERCENT
 }
 
 pub(super) fn client_errors(counts: &RequestCounts) -> u64 {
@@ -109,11 +125,12 @@ impl Baseline {
             .is_some_and(|(usual, now)| usual.is_exceeded_by(now.p50_us))
     }
 
-    /// Whether nearly all requests get a client error, which is unusual.
+    /// Whether far more requests than usual get a client error.
     pub(super) fn is_rejecting(&self, counts: &RequestCounts) -> bool {
         self.accepts
             && counts.requests >= MIN_SAMPLE_REQUESTS
-            && percent(client_errors(counts), counts.requests) >= NEARLY_ALL_PERCENT
+            && (percent(client_errors(counts), counts.requests) >= NEARLY_ALL_PERCENT
+                || has_frequent_client_errors(counts))
     }
 
     fn is_anomaly(&self, counts: &RequestCounts) -> bool {

@@ -54,6 +54,11 @@ fn errors_of_proxies_are_named_by_their_cause() {
             |f| f.rejected("client", AuthorizationUnavailable, 50),
             "error access-check-unavailable cart",
         ),
+        (
+            "slow authorizer",
+            |f| f.rejected("client", AuthorizationUnavailable, 50).cart(&[slow(20, 2_000)]),
+            "error access-check-unavailable cart",
+        ),
         ("rate limit", |f| f.cart(&[ok(10)]).rejected("client", RateLimited, 90), "error rate-limited cart"),
         ("burst", |f| f.cart(&[ok(90)]).rejected("client", RateLimited, 10), "notice rate-limited cart"),
         ("breaker", |f| f.rejected("client", Limit, 50), "error circuit-breaker-open cart"),
@@ -120,6 +125,7 @@ fn failing_and_slow_applications_are_named() {
             "warning application-hangs cart",
         ),
         ("only 401", |f| f.cart(&[answered(50, 401)]), "warning client-errors cart"),
+        ("load shedding", |f| f.cart(&[ok(30), answered(30, 429)]).pass(600), "warning client-errors cart"),
         ("only 404", |f| f.cart(&[answered(50, 404)]), "notice client-errors cart"),
     ]);
 }
@@ -132,6 +138,8 @@ fn harmless_traffic_is_no_problem() {
         ("only long polls", |f| f.requests("client", "queue", &[cancelled(70, 0)]).pass(120), ""),
         ("closed streams", |f| f.cart(&[cancelled(70, 200)]), ""),
         ("404", |f| f.cart(&[ok(30), answered(70, 404)]), ""),
+        ("some bad input", |f| f.cart(&[ok(75), answered(25, 422)]), ""),
+        ("bad input with little traffic", |f| f.cart(&[ok(6), answered(6, 422)]), ""),
         ("always 404", |f| f.requests("client", "cache", &[answered(70, 404)]).pass(120), ""),
         ("little traffic", |f| f.cart(&[failed(1), slow(3, 3_000)]), ""),
         ("rare errors", |f| f.cart(&[ok(990), failed(10)]), ""),
