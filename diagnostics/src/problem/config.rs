@@ -146,7 +146,7 @@ impl MergedFinding<'_> {
                 format!("export the backend from {owners} to {}, or correct {field}", list(&self.reporters))
             }
             FindingKind::MissingBackend => {
-                format!("correct {field}, or create what is missing; {command} shows the rules")
+                format!("correct {field}, or create or export what is missing; {command} shows the rules")
             }
             FindingKind::FaultInjected => format!("when the test is over, remove {field}"),
             FindingKind::KeysUnavailable => {

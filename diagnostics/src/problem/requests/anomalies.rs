@@ -32,7 +32,11 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests
         let Some(usual) = context.facts.traffic_history.baseline(service, Some(cluster)) else { continue };
         let comparison = Comparison { service, cluster, requests, usual };
         findings.extend(
-            comparison.silence().or_else(|| comparison.slowdown()).or_else(|| comparison.rejections(backend)),
+            comparison
+                .silence()
+                .or_else(|| comparison.slowdown())
+                .or_else(|| comparison.rejections(backend))
+                .or_else(|| comparison.slow_tail()),
         );
     }
     findings
@@ -155,6 +159,29 @@ impl<'a> Comparison<'a, '_> {
             next_step,
         };
         let symptom = (!is_outside).then(|| self.symptom(SymptomKind::Slow, count));
+        Some(Finding { symptom, ..Finding::counted(problem, true) })
+    }
+
+    /// Only a notice, because new long polls or downloads look the same.
+    fn slow_tail(&self) -> Option<Finding<'a>> {
+        let Comparison { service, cluster, requests, .. } = self;
+        let seen = Some(&requests.at_callers.minute).filter(|seen| self.usual.has_slow_tail(seen))?;
+        let [now, usual] = [seen.quantile_us(0.9), self.usual.latency?.p90_us].map(describe_latency);
+        let count = sum(seen.latency);
+        let problem = Problem {
+            code: Code::HighLatency,
+            severity: ProblemSeverity::Notice,
+            subject: self.subject(),
+            since: None,
+            affects: format!("{} had a p90 of {now}", pluralize(count, "request")),
+            affected_services: BTreeSet::new(),
+            message: format!(
+                "some requests to {service} in {cluster} are slow: its p90 is {now}, and was {usual} in the last hour"
+            ),
+            next_step: format!("run `sealane tap {service}` to see which. New long polls look the same"),
+        };
+        let is_at_pods = self.usual.has_slow_tail(&requests.at_pods.minute);
+        let symptom = is_at_pods.then(|| self.symptom(SymptomKind::Slow, count));
         Some(Finding { symptom, ..Finding::counted(problem, true) })
     }
 

@@ -1,7 +1,7 @@
 //! What is usual for each service and each of its clusters: the medians of its samples of the last hour. Pure.
 //!
 //! Invariants: a sample that deviates from the baseline is not recorded, so an incident becomes the baseline only when the
-//! samples from before it have expired. The history takes at most 20,000 × 64 × 40 bytes, about 50 MiB.
+//! samples from before it have expired. The history takes at most 20,000 × 64 × 48 bytes, about 60 MiB.
 
 use super::finding::{MIN_FAILED_REQUESTS, WARNING_PERCENT, percent};
 use super::index::{RequestIndex, sum};
@@ -27,6 +27,10 @@ const MIN_SAMPLE_REQUESTS: u64 = 10;
 /// A latency that just crosses the bound of a histogram bucket can look three times as high.
 const SLOWDOWN_FACTOR: u64 = 4;
 const MIN_SLOWDOWN_US: u64 = 300_000;
+/// A p90 varies more than a p50, so it needs more requests and a larger rise.
+const MIN_TAIL_REQUESTS: u64 = 25;
+const TAIL_SLOWDOWN_FACTOR: u64 = 10;
+const MIN_SLOW_TAIL_US: u64 = 1_000_000;
 pub(super) const NEARLY_ALL_PERCENT: u64 = 90;
 const RARE_PERCENT: u64 = 20;
 const FREQUENT_PERCENT: u64 = 2 * RARE_PERCENT;
@@ -77,6 +81,7 @@ pub(super) fn client_errors(counts: &RequestCounts) -> u64 {
 pub(super) struct UsualLatency {
     pub(super) p50_us: u64,
     p75_us: u64,
+    pub(super) p90_us: u64,
 }
 
 impl UsualLatency {
@@ -98,7 +103,11 @@ pub(super) struct Baseline {
 
 impl Baseline {
     fn of(counts: &RequestCounts) -> Self {
-        let latency = UsualLatency { p50_us: counts.quantile_us(0.5), p75_us: counts.quantile_us(0.75) };
+        let latency = UsualLatency {
+            p50_us: counts.quantile_us(0.5),
+            p75_us: counts.quantile_us(0.75),
+            p90_us: counts.quantile_us(0.9),
+        };
         Baseline {
             latency: (sum(counts.latency) >= MIN_SAMPLE_REQUESTS).then_some(latency),
             answers: percent(unanswered(counts), counts.requests) < RARE_PERCENT,
@@ -125,6 +134,12 @@ impl Baseline {
             .is_some_and(|(usual, now)| usual.is_exceeded_by(now.p50_us))
     }
 
+    pub(super) fn has_slow_tail(&self, counts: &RequestCounts) -> bool {
+        let limit_us = self.latency.map(|usual| (usual.p90_us * TAIL_SLOWDOWN_FACTOR).max(MIN_SLOW_TAIL_US));
+        sum(counts.latency) >= MIN_TAIL_REQUESTS
+            && limit_us.is_some_and(|limit_us| counts.quantile_us(0.9) >= limit_us)
+    }
+
     /// Whether far more requests than usual get a client error.
     pub(super) fn is_rejecting(&self, counts: &RequestCounts) -> bool {
         self.accepts
@@ -134,7 +149,10 @@ impl Baseline {
     }
 
     fn is_anomaly(&self, counts: &RequestCounts) -> bool {
-        self.is_slow(counts) || self.is_rejecting(counts) || (self.answers && is_silent(counts))
+        self.is_slow(counts)
+            || self.has_slow_tail(counts)
+            || self.is_rejecting(counts)
+            || (self.answers && is_silent(counts))
     }
 }
 

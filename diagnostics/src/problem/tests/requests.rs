@@ -113,6 +113,7 @@ fn failing_and_slow_applications_are_named() {
         ("failing canary", |f| canary(f, &[failed(10)]), "error high-error-rate canary +cart"),
         ("slow canary", |f| canary(f, &[slow(10, 3_000)]), "warning high-latency canary +cart"),
         ("silent canary", |f| canary(f, &[cancelled(10, 0)]), "warning application-hangs canary +cart"),
+        ("new slow tail", |f| f.cart(&[ok(70), slow(30, 9_000)]), "notice high-latency cart"),
         ("slow for long", |f| f.cart(&[slow(20, 3_000)]).pass(3_000), "warning high-latency cart"),
         (
             "slow pod",
@@ -146,7 +147,7 @@ fn harmless_traffic_is_no_problem() {
         ("rare timeouts", |f| f.cart(&[ok(990)]).rejected("client", Timeout, 6), ""),
         ("expired tokens", |f| f.cart(&[ok(990)]).rejected("client", Unauthenticated, 6), ""),
         ("a little slower", |f| f.cart(&[slow(100, 90)]), ""),
-        ("a slow tail", |f| f.cart(&[ok(70), slow(30, 9_000)]), ""),
+        ("usual slow tail", |f| f.requests("client", "feed", &[ok(70), slow(30, 9_000)]).pass(120), ""),
         ("always slow", |f| f.requests("client", "reports", &[slow(20, 3_000)]).pass(120), ""),
         ("slow for an hour", |f| f.cart(&[slow(20, 3_000)]).pass(3_700), ""),
         ("one failure", |f| eject(f, 1).served("cart", 1, &[ok(20), failed(1)]).pass(30), ""),
