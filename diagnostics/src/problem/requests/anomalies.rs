@@ -77,13 +77,28 @@ impl<'a> Comparison<'a, '_> {
         let is_mute = |counts: &WindowedCounts| {
             is_silent(&counts.recent) || (counts.recent.finished() == 0 && is_silent(&counts.minute))
         };
-        let pods: Vec<_> = requests.pods.iter().filter(|pod| is_mute(&pod.counts)).collect();
+        // Callers avoid a hung pod, so it gets few requests. If another pod answers all of its own, they are no long polls.
+        let has_healthy_pod = requests
+            .pods
+            .iter()
+            .map(|pod| &pod.counts.minute)
+            .any(|counts| counts.successes() >= MIN_FAILED_REQUESTS && unanswered(counts) == 0);
+        let is_outlier = |counts: &WindowedCounts| {
+            has_healthy_pod && counts.minute.finished() == 0 && unanswered(&counts.minute) > 1
+        };
+        let pods: Vec<_> =
+            requests.pods.iter().filter(|pod| is_mute(&pod.counts) || is_outlier(&pod.counts)).collect();
         let seen = &requests.at_callers;
         if !self.usual.answers || (!is_mute(seen) && pods.is_empty()) {
             return None;
         }
         let count = unanswered(&seen.minute).max(unanswered(&requests.at_pods.minute));
         let at = describe_pods(&pods);
+        let usual = self
+            .usual
+            .latency
+            .map(|usual| format!(" of {}", describe_latency(usual.p50_us)))
+            .unwrap_or_default();
         let problem = Problem {
             code: Code::ApplicationHangs,
             severity: ProblemSeverity::Warning,
@@ -92,10 +107,10 @@ impl<'a> Comparison<'a, '_> {
             affects: format!("callers gave up on {} without a response", pluralize(count, "request")),
             affected_services: BTreeSet::new(),
             message: format!(
-                "{service} in {cluster} does not answer{at}, although it did in the last hour. That it hangs is a guess: cancelled long polls look the same"
+                "{service} in {cluster} does not answer{at} before its callers give up, although it did in the last hour. That it hangs is a guess: a shorter timeout in the callers, or cancelled long polls, look the same"
             ),
             next_step: format!(
-                "run `sealane tap {service}` to see the requests. Unless they are long polls, check the application's load and log"
+                "run `sealane tap {service}` to see how long the callers wait. If that is below the usual latency{usual}, raise their timeout. Otherwise check the application's load and log"
             ),
         };
         let is_ongoing = unanswered(&seen.recent) > 0
@@ -166,7 +181,7 @@ impl<'a> Comparison<'a, '_> {
     fn slow_tail(&self) -> Option<Finding<'a>> {
         let Comparison { service, cluster, requests, .. } = self;
         let seen = Some(&requests.at_callers.minute).filter(|seen| self.usual.has_slow_tail(seen))?;
-        let [now, usual] = [seen.quantile_us(0.9), self.usual.latency?.p90_us].map(describe_latency);
+        let [now, usual] = [seen.quantile_us(0.9), self.usual.latency?.p95_us].map(describe_latency);
         let count = sum(seen.latency);
         let problem = Problem {
             code: Code::HighLatency,
@@ -176,7 +191,7 @@ impl<'a> Comparison<'a, '_> {
             affects: format!("{} had a p90 of {now}", pluralize(count, "request")),
             affected_services: BTreeSet::new(),
             message: format!(
-                "some requests to {service} in {cluster} are slow: its p90 is {now}, and was {usual} in the last hour"
+                "some requests to {service} in {cluster} are slow: its p90 is {now}, and its p95 was at most {usual} in the last hour"
             ),
             next_step: format!("run `sealane tap {service}` to see which. New long polls look the same"),
         };

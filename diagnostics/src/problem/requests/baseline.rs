@@ -81,7 +81,8 @@ pub(super) fn client_errors(counts: &RequestCounts) -> u64 {
 pub(super) struct UsualLatency {
     pub(super) p50_us: u64,
     p75_us: u64,
-    pub(super) p90_us: u64,
+    /// In a baseline, the highest of all samples, because a tail is often missing from one.
+    pub(super) p95_us: u64,
 }
 
 impl UsualLatency {
@@ -106,7 +107,7 @@ impl Baseline {
         let latency = UsualLatency {
             p50_us: counts.quantile_us(0.5),
             p75_us: counts.quantile_us(0.75),
-            p90_us: counts.quantile_us(0.9),
+            p95_us: counts.quantile_us(0.95),
         };
         Baseline {
             latency: (sum(counts.latency) >= MIN_SAMPLE_REQUESTS).then_some(latency),
@@ -118,11 +119,15 @@ impl Baseline {
     fn median(samples: &[(Millis, Baseline)]) -> Option<Self> {
         let mut latencies: Vec<_> = samples.iter().filter_map(|(_, sample)| sample.latency).collect();
         latencies.sort_unstable();
+        let p95_us = latencies.iter().map(|latency| latency.p95_us).max().unwrap_or_default();
         let mostly = |holds: fn(&Baseline) -> bool| {
             samples.iter().filter(|(_, sample)| holds(sample)).count() * 2 > samples.len()
         };
         (!samples.is_empty()).then(|| Baseline {
-            latency: latencies.get(latencies.len() / 2).copied().filter(|_| latencies.len() >= MIN_SAMPLES),
+            latency: latencies
+                .get(latencies.len() / 2)
+                .map(|median| UsualLatency { p95_us, ..*median })
+                .filter(|_| latencies.len() >= MIN_SAMPLES),
             answers: mostly(|sample| sample.answers),
             accepts: samples.len() >= MIN_SAMPLES && mostly(|sample| sample.accepts),
         })
@@ -135,7 +140,7 @@ impl Baseline {
     }
 
     pub(super) fn has_slow_tail(&self, counts: &RequestCounts) -> bool {
-        let limit_us = self.latency.map(|usual| (usual.p90_us * TAIL_SLOWDOWN_FACTOR).max(MIN_SLOW_TAIL_US));
+        let limit_us = self.latency.map(|usual| (usual.p95_us * TAIL_SLOWDOWN_FACTOR).max(MIN_SLOW_TAIL_US));
         sum(counts.latency) >= MIN_TAIL_REQUESTS
             && limit_us.is_some_and(|limit_us| counts.quantile_us(0.9) >= limit_us)
     }

@@ -114,6 +114,11 @@ fn failing_and_slow_applications_are_named() {
         ("slow canary", |f| canary(f, &[slow(10, 3_000)]), "warning high-latency canary +cart"),
         ("silent canary", |f| canary(f, &[cancelled(10, 0)]), "warning application-hangs canary +cart"),
         ("new slow tail", |f| f.cart(&[ok(70), slow(30, 9_000)]), "notice high-latency cart"),
+        (
+            "avoided hung pod",
+            |f| f.cart(&[ok(90)]).served("cart", 2, &[cancelled(2, 0)]),
+            "warning application-hangs cart",
+        ),
         ("slow for long", |f| f.cart(&[slow(20, 3_000)]).pass(3_000), "warning high-latency cart"),
         (
             "slow pod",
