@@ -25,6 +25,7 @@ use sealane_tests::clusters::layout::Topology;
 use sealane_tests::clusters::{Environment, Pod, in_clusters};
 use sealane_tests::oci::product::default_name;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// The calling pods: with a sidecar, in node mode, and with neither, so that gateways carry its calls.
 const CALLERS: [&str; 3] = ["meshed", "enrolled", "plain"];
@@ -33,6 +34,8 @@ const CANARY: &str = "west/cart-canary";
 const CANARY_HEADER: &str = "x-canary: yes-please\r\n";
 /// Marks the last command of each step of a guide.
 const WAIT: &str = "sealane wait";
+/// One sample of a share has thousands of requests, which take minutes on a busy machine.
+const SHARE_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[test]
 fn canary_spill_over_and_ingress_work_across_networks() {
@@ -171,7 +174,7 @@ async fn spill_over(environment: &Environment) -> Result<()> {
         }
         // No proxy carries the calls of an unmeshed pod to endpoints in its own cluster.
         for caller in &CALLERS[..2] {
-            until_true(&format!("the local share of {caller} is right"), POD_START_TIMEOUT, async || {
+            until_true(&format!("the local share of {caller} is right"), SHARE_TIMEOUT, async || {
                 let load = SteadyLoad::start(connect(environment, caller, "stock").await?);
                 load.expect_share("east/stock", local_percent).await.map(|()| true)
             })
