@@ -33,7 +33,11 @@ wire_enum!(
         InvalidRoute,
         Timeout,
         RateLimited,
-        Injected
+        Injected,
+        RedirectLoop,
+        Queued,
+        InjectedDelay,
+        RetryBackoff
     ]
 );
 

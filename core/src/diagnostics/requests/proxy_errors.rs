@@ -5,7 +5,7 @@ use crate::name::{ClusterName, EndpointId, ServiceKey};
 use crate::state::State;
 use std::net::IpAddr;
 
-/// Why a proxy answered a request with an error of its own.
+/// Why a proxy answered a request with an error of its own, or delayed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProxyErrorCause {
     /// The request is malformed, too large or too slow.
@@ -32,6 +32,14 @@ pub enum ProxyErrorCause {
     RateLimited,
     /// A TrafficPolicy injected the error.
     Injected,
+    /// A route redirected the request to its own URL.
+    RedirectLoop,
+    /// The request spent most of its time in a circuit breaker's queue.
+    Queued,
+    /// The request spent most of its time in an injected delay.
+    InjectedDelay,
+    /// The request spent most of its time in the backoff between retries.
+    RetryBackoff,
 }
 
 impl ProxyErrorCause {
@@ -51,7 +59,17 @@ impl ProxyErrorCause {
             ProxyErrorCause::Timeout => "timeout",
             ProxyErrorCause::RateLimited => "rate_limited",
             ProxyErrorCause::Injected => "injected",
+            ProxyErrorCause::RedirectLoop => "redirect_loop",
+            ProxyErrorCause::Queued => "queued",
+            ProxyErrorCause::InjectedDelay => "injected_delay",
+            ProxyErrorCause::RetryBackoff => "retry_backoff",
         }
+    }
+
+    /// Whether the calling proxy only delayed the request. Such a request can have any outcome.
+    #[must_use]
+    pub const fn is_delay(self) -> bool {
+        matches!(self, Self::Queued | Self::InjectedDelay | Self::RetryBackoff)
     }
 }
 

@@ -21,14 +21,18 @@ const REFUSAL_ERROR_PERCENT: u64 = 50;
 /// `None` if the error only follows from a failure of a connection, a pod or the proxy.
 fn code(error: &ProxyErrorCount) -> Option<Code> {
     Some(match error.cause {
-        ProxyErrorCause::Unavailable | ProxyErrorCause::BadResponse => return None,
+        ProxyErrorCause::Unavailable
+        | ProxyErrorCause::BadResponse
+        | ProxyErrorCause::Queued
+        | ProxyErrorCause::InjectedDelay
+        | ProxyErrorCause::RetryBackoff => return None,
         ProxyErrorCause::Limit if error.object.is_empty() => return None,
         ProxyErrorCause::Limit => Code::CircuitBreakerOpen,
         ProxyErrorCause::BadRequest => Code::ClientErrors,
         ProxyErrorCause::Denied | ProxyErrorCause::Unauthenticated => Code::CallerNotAllowed,
         ProxyErrorCause::AuthorizationUnavailable => Code::AccessCheckUnavailable,
         ProxyErrorCause::NoRoute => Code::NoRouteMatches,
-        ProxyErrorCause::InvalidRoute => Code::RouteFailsRequests,
+        ProxyErrorCause::InvalidRoute | ProxyErrorCause::RedirectLoop => Code::RouteFailsRequests,
         ProxyErrorCause::Timeout => Code::RequestTimeout,
         ProxyErrorCause::RateLimited => Code::RateLimited,
         ProxyErrorCause::Injected => Code::FaultInjected,
@@ -205,6 +209,7 @@ impl<'a> ErrorGroup<'a, '_> {
                     usual.unwrap_or_default()
                 )
             }
+            ProxyErrorCause::RedirectLoop => format!("{object} redirects {requests} in a loop"),
             _ => format!("{object} rejects {requests}"),
         };
         if error.message.is_empty() { what } else { format!("{what}: {}", quote_untrusted(&error.message)) }
@@ -232,6 +237,9 @@ impl<'a> ErrorGroup<'a, '_> {
                 "add a rule for these requests, or one without matches. `sealane routes` lists the routes"
                     .to_owned()
             }
+            ProxyErrorCause::RedirectLoop => {
+                "change the rule's `RequestRedirect`, or narrow its matches".to_owned()
+            }
             ProxyErrorCause::InvalidRoute => {
                 "correct the route. `sealane routes` shows its conditions".to_owned()
             }
@@ -245,10 +253,8 @@ impl<'a> ErrorGroup<'a, '_> {
                 "run `sealane stat {service}` to see whether the service has become slower. Otherwise raise the policy's `circuitBreaker`"
             ),
             ProxyErrorCause::Injected => "remove the fault from the policy when the test is over".to_owned(),
-            ProxyErrorCause::BadRequest | ProxyErrorCause::Unavailable | ProxyErrorCause::BadResponse => {
-                "correct the client. If it does not speak HTTP, set the port's `appProtocol` to `tcp`"
-                    .to_owned()
-            }
+            _ => "correct the client. If it does not speak HTTP, set the port's `appProtocol` to `tcp`"
+                .to_owned(),
         }
     }
 }

@@ -137,6 +137,8 @@ impl DiagnosisFixture {
             RateLimited => (Called, Refused, "TrafficPolicy shop/cart"),
             Limit | Injected => (Calling, Failure, "TrafficPolicy shop/cart"),
             InvalidRoute | Timeout => (Calling, Failure, "HTTPRoute shop/cart"),
+            Queued | InjectedDelay | RetryBackoff => (Calling, Cancelled, "TrafficPolicy shop/cart"),
+            RedirectLoop => (Calling, Success, "HTTPRoute shop/cart"),
             NoRoute | BadRequest => (Calling, Refused, ""),
             Unavailable | BadResponse => (Calling, Failure, ""),
         };

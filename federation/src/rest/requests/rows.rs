@@ -222,7 +222,8 @@ impl<'a> RequestRows<'a> {
                 .iter()
                 .map(|error| (RowKey::of_edge(&error.edge, error.edge.ends(cluster)), error))
         });
-        let mut errors: Vec<_> = all.filter(|(key, _)| self.admits(key)).collect();
+        let mut errors: Vec<_> =
+            all.filter(|(key, error)| self.admits(key) && !error.cause.is_delay()).collect();
         errors.sort_by_key(|(_, error)| Reverse(error.count));
         let rows = errors.into_iter().take(MAX_CAUSES).map(|(key, error)| ProxyErrorRow {
             labels: key.labels(),
