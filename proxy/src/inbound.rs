@@ -283,7 +283,10 @@ fn record_denial(
         .metrics
         .authz_audit
         .record(AuditEvent { service, caller, denials: &denials, outcome }, clock::now());
-    let why = format!("{caller} is denied by AccessPolicy {}", Denial::join(&denials));
+    let port =
+        decisions.unlisted_port.map(|port| format!(": no rule for this caller lists the pod's port {port}"));
+    let why =
+        format!("{caller} is denied by AccessPolicy {}{}", Denial::join(&denials), port.unwrap_or_default());
     RefusedCaller::Mtls { identity: caller, service }.record_connection(context, &denials, &why);
     Some(why)
 }

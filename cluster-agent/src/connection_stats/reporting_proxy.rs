@@ -187,7 +187,8 @@ mod tests {
     fn refused_plaintext_caller_is_named_by_its_workload() {
         let (edge, cause) = (edge(ConnectionSide::Called, ""), ProxyErrorCause::Denied);
         let (object, message, request) = Default::default();
-        let proxy_errors = vec![ProxyErrorCount { edge, cause, object, message, request, count: 1 }];
+        let proxy_errors =
+            vec![ProxyErrorCount { edge, cause, object, message, request, count: 1, denial: None }];
         let report = named(RequestSummary { proxy_errors, ..RequestSummary::default() }, None);
         assert_eq!(report.proxy_errors[0].edge.peer_workload, "shop/cart");
     }

@@ -316,7 +316,15 @@ fn a_cluster_that_opted_out_reports_no_path_of_a_denied_request() {
         is_encrypted: true,
     };
     let [object, message, request] = ["", "", "GET /a"].map(str::to_owned);
-    let denied = ProxyErrorCount { edge, cause: ProxyErrorCause::Denied, object, message, request, count: 1 };
+    let denied = ProxyErrorCount {
+        edge,
+        cause: ProxyErrorCause::Denied,
+        object,
+        message,
+        request,
+        count: 1,
+        denial: None,
+    };
     let mut window = StatsWindow::default();
     window.requests.record(1, &RequestSummary { proxy_errors: vec![denied], ..RequestSummary::default() }, 0);
     let reported = [ConfigSharing::Details, ConfigSharing::NamesOnly].map(|sharing| {

@@ -12,7 +12,7 @@ mod tests;
 
 pub use counts::{LATENCY_BUCKETS_US, MAX_STATUSES, RequestCounts, RequestOutcome, ResponseStatus};
 pub use flows::{RequestFlow, RequestRate, flows};
-pub use proxy_errors::{EjectedTarget, Ejection, ProxyErrorCause, ProxyErrorCount};
+pub use proxy_errors::{EjectedTarget, Ejection, ProxyErrorCause, ProxyErrorCount, ReportedDenial};
 pub use recent::RECENT_WINDOW_MS;
 
 use super::summary::ConnectionSide;
@@ -119,7 +119,7 @@ pub struct RequestTally {
     edges: BTreeMap<RequestEdge, RequestCounts>,
     omitted: u64,
     pods: BTreeMap<(ServiceKey, String), PodRequests>,
-    proxy_errors: BTreeMap<(RequestEdge, ProxyErrorCause, String), ProxyErrorCount>,
+    proxy_errors: BTreeMap<(RequestEdge, ProxyErrorCause, String, Option<ReportedDenial>), ProxyErrorCount>,
     ejections: BTreeMap<(ServiceKey, ClusterName, EjectedTarget), Ejection>,
 }
 
@@ -164,7 +164,7 @@ impl RequestTally {
             add_bounded(&mut self.pods, MAX_SUMMARY_ENTRIES, &key, pod, |sum| sum.counts.add(&pod.counts));
         }
         for error in &summary.proxy_errors {
-            let key = (error.edge.clone(), error.cause, error.object.clone());
+            let key = (error.edge.clone(), error.cause, error.object.clone(), error.denial.clone());
             add_bounded(&mut self.proxy_errors, MAX_SUMMARY_CAUSES, &key, error, |sum| {
                 *sum = ProxyErrorCount { count: sum.count.saturating_add(error.count), ..error.clone() };
             });

@@ -8,8 +8,8 @@ use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use sealane_core::diagnostics::requests::{
     EjectedTarget, Ejection, MAX_SUMMARY_CAUSES, MAX_SUMMARY_ENTRIES, PodRequests, ProxyErrorCause,
-    ProxyErrorCount, RequestCounts, RequestEdge, RequestOutcome, RequestSummary, ResponseStatus,
-    RoutingObjectSummary,
+    ProxyErrorCount, ReportedDenial, RequestCounts, RequestEdge, RequestOutcome, RequestSummary,
+    ResponseStatus, RoutingObjectSummary,
 };
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
@@ -214,13 +214,26 @@ impl Wire for ProxyErrorCount {
     type Message = wire::ProxyErrorCount;
 
     fn to_wire(&self) -> wire::ProxyErrorCount {
-        let ProxyErrorCount { edge, cause, object, message, request, count } = self.clone();
+        let ProxyErrorCount { edge, cause, object, message, request, count, denial } = self.clone();
+        let authorizer = denial.as_ref().and_then(|denial| denial.authorizer.as_ref()).map(Wire::to_wire);
+        let denial = denial.map(|denial| denial.code);
         let edge = Some((edge, RequestCounts::default()).to_wire());
-        wire::ProxyErrorCount { edge, cause: cause.to_number(), object, message, request, count }
+        wire::ProxyErrorCount {
+            edge,
+            cause: cause.to_number(),
+            object,
+            message,
+            request,
+            count,
+            denial,
+            authorizer,
+        }
     }
 
     fn from_wire(m: wire::ProxyErrorCount) -> Result<Self, InvalidMessage> {
         let (edge, _): (RequestEdge, RequestCounts) = required(m.edge, "edge")?;
+        let authorizer = optional(m.authorizer, "authorizer")?;
+        let code = m.denial.map(|code| text(code, "denial")).transpose()?;
         Ok(ProxyErrorCount {
             edge,
             cause: ProxyErrorCause::from_number(m.cause, "cause")?,
@@ -228,6 +241,7 @@ impl Wire for ProxyErrorCount {
             message: text(m.message, "message")?,
             request: text(m.request, "request")?,
             count: m.count,
+            denial: code.map(|code| ReportedDenial { code, authorizer }),
         })
     }
 }

@@ -9,8 +9,8 @@ use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
 use sealane_core::diagnostics::requests::{
-    EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, RequestCounts, RequestEdge,
-    RequestOutcome, RequestSummary, ResponseStatus,
+    EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, ReportedDenial, RequestCounts,
+    RequestEdge, RequestOutcome, RequestSummary, ResponseStatus,
 };
 use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
@@ -231,14 +231,17 @@ fn requests() -> impl Strategy<Value = RequestSummary> {
     let pod = (service(), text(), any::<Option<IpAddr>>(), request_counts())
         .prop_map(|(service, pod, address, counts)| PodRequests { service, pod, address, counts });
     let cause = select(vec![ProxyErrorCause::Denied, ProxyErrorCause::Timeout]);
-    let error = (request_edge(), cause, (text(), text(), text()), any::<u64>()).prop_map(
-        |(edge, cause, (object, message, request), count)| ProxyErrorCount {
+    let denial =
+        (text(), option::of(service())).prop_map(|(code, authorizer)| ReportedDenial { code, authorizer });
+    let error = (request_edge(), cause, (text(), text(), text()), any::<u64>(), option::of(denial)).prop_map(
+        |(edge, cause, (object, message, request), count, denial)| ProxyErrorCount {
             edge,
             cause,
             object,
             message,
             request,
             count,
+            denial,
         },
     );
     let ejection =

@@ -3,7 +3,9 @@
 use crate::codec::ParseError;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use sealane_balance::outcome::Outcome;
+use sealane_route::access::{Authorizer, Denial, DenialCause};
 use sealane_route::matches::RouteRequest;
+use std::sync::Arc;
 
 /// The most characters of an error's details that go into a response.
 const MAX_DETAILS_LENGTH: usize = 512;
@@ -120,6 +122,8 @@ pub struct ProxyError {
 struct Attribution {
     object: String,
     request: String,
+    denial: Option<DenialCause>,
+    authorizer: Option<Arc<Authorizer>>,
 }
 
 impl ProxyError {
@@ -147,6 +151,32 @@ impl ProxyError {
     pub fn caused_by(mut self, kind: &str, name: &str) -> Self {
         self.attribution.get_or_insert_default().object = format!("{kind} {name}");
         self
+    }
+
+    /// Names the access policy that refused the request, and keeps its reason.
+    #[must_use]
+    pub fn denied_by(mut self, denial: &Denial) -> Self {
+        self.attribution.get_or_insert_default().denial = Some(denial.cause);
+        self.caused_by("AccessPolicy", &denial.policy)
+    }
+
+    /// Names the external authorizer that refused the request, or that failed.
+    #[must_use]
+    pub fn with_authorizer(mut self, authorizer: &Arc<Authorizer>) -> Self {
+        self.attribution.get_or_insert_default().authorizer = Some(Arc::clone(authorizer));
+        self
+    }
+
+    /// Why an access policy refused the request.
+    #[must_use]
+    pub fn denial(&self) -> Option<DenialCause> {
+        self.attribution.as_ref()?.denial
+    }
+
+    /// The external authorizer that refused the request, or that failed.
+    #[must_use]
+    pub fn authorizer(&self) -> Option<&Authorizer> {
+        self.attribution.as_ref()?.authorizer.as_deref()
     }
 
     /// Keeps the method and the path of the refused request.

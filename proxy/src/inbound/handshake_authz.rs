@@ -20,13 +20,21 @@ pub(crate) struct BackendDecisions {
     /// The caller's SPIFFE ID.
     pub(crate) caller: String,
     decisions: Vec<AccessDecision>,
+    /// The port of a backend whose rules allow the caller only on other ports.
+    pub(crate) unlisted_port: Option<u16>,
 }
 
 impl BackendDecisions {
     fn of(backends: &[Arc<Backend>], caller: &CallerIdentity) -> Self {
         let judgements =
             backends.iter().map(|backend| backend.access.table().decide(caller, backend.app_port));
-        BackendDecisions { caller: caller.identity().to_owned(), decisions: judgements.collect() }
+        let decisions: Vec<AccessDecision> = judgements.collect();
+        let unlisted = backends.iter().zip(&decisions).find(|(backend, decision)| {
+            matches!(decision, AccessDecision::Denied(_))
+                && backend.access.table().allows_only_other_ports(caller, backend.app_port)
+        });
+        let unlisted_port = unlisted.map(|(backend, _)| backend.app_port);
+        BackendDecisions { caller: caller.identity().to_owned(), decisions, unlisted_port }
     }
 
     /// Why the policies deny the caller, if all backends deny it.

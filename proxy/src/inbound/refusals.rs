@@ -11,9 +11,6 @@ use sealane_http::{ProxyError, ProxyErrorKind};
 use sealane_route::access::Denial;
 use std::net::IpAddr;
 
-/// The kind of the object that a [`Denial`] names.
-pub(super) const ACCESS_POLICY: &str = "AccessPolicy";
-
 /// A refused caller, and what it called.
 #[derive(Clone, Copy)]
 pub(super) enum RefusedCaller<'a> {
@@ -51,7 +48,7 @@ impl RefusedCaller<'_> {
         let Some(edge) = self.edge(context) else { return };
         let mut error = ProxyError::new(ProxyErrorKind::Denied, why);
         if let Some(denial) = denials.first() {
-            error = error.caused_by(ACCESS_POLICY, &denial.policy);
+            error = error.denied_by(denial);
         }
         context.metrics.requests.proxy_errors.record(edge, &error);
     }

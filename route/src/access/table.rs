@@ -168,6 +168,14 @@ impl AccessTable {
         AccessDecision::of(decision)
     }
 
+    /// Whether allow rules match a caller, but only on other ports than this one.
+    #[must_use]
+    pub fn allows_only_other_ports(&self, caller: &CallerIdentity, port: u16) -> bool {
+        let rules = || self.allow_rules().map(|(_, rule)| rule);
+        !rules().any(|rule| rule.allows(Some(caller), port))
+            && rules().any(|rule| rule.ports.first().is_some_and(|other| rule.allows(Some(caller), *other)))
+    }
+
     /// Decides about a plaintext connection. Only deny rules apply to it, besides the pod's mTLS mode.
     #[must_use]
     pub fn decide_plaintext(&self, port: u16) -> AccessDecision {

@@ -12,7 +12,7 @@ pub enum ProxyErrorCause {
     BadRequest,
     /// An access policy or its authorizer denies the request.
     Denied,
-    /// An access policy requires a token, and the request has no valid one.
+    /// An access policy requires a token, and the request has no valid one. Or its authorizer asks for a login.
     Unauthenticated,
     /// An access rule cannot be checked: an issuer's keys are missing, or the authorizer has failed.
     AuthorizationUnavailable,
@@ -89,6 +89,17 @@ pub struct ProxyErrorCount {
     pub request: String,
     /// The number of requests.
     pub count: u64,
+    /// Why an access policy refused the requests. `None` for other errors, and from older proxies.
+    pub denial: Option<ReportedDenial>,
+}
+
+/// Why an access policy refused a request or a connection. Several reasons share one status, and so one [`ProxyErrorCause`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReportedDenial {
+    /// The code of a `sealane_route::access::DenialCause`. Agents and servers pass on codes that they do not know.
+    pub code: String,
+    /// The external authorizer that refused the request, or that failed.
+    pub authorizer: Option<ServiceKey>,
 }
 
 /// An endpoint, or a whole cluster, that calling proxies of the reporting cluster have ejected now.

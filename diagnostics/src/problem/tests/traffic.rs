@@ -144,8 +144,15 @@ impl DiagnosisFixture {
         };
         let request = if matches!(cause, Denied | NoRoute) { "POST /api/items" } else { "" };
         let [object, request, message] = [object, request, "details"].map(str::to_owned);
-        let proxy_errors =
-            vec![ProxyErrorCount { edge: edge(side, from, "cart"), cause, object, message, request, count }];
+        let proxy_errors = vec![ProxyErrorCount {
+            edge: edge(side, from, "cart"),
+            cause,
+            object,
+            message,
+            request,
+            count,
+            denial: None,
+        }];
         let reporter = if side == Calling { cluster_of(from) } else { "west" };
         self.sent(from, "cart", &[batch(count, if outcome == Refused { 403 } else { 503 }, outcome, None)])
             .report(reporter, RequestSummary { proxy_errors, ..Default::default() })

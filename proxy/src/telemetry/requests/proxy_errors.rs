@@ -2,7 +2,7 @@
 
 use super::edges::lock;
 use sealane_core::diagnostics::requests::{
-    ProxyErrorCause, ProxyErrorCount, RequestEdge, RequestSummary, RequestTally,
+    ProxyErrorCause, ProxyErrorCount, ReportedDenial, RequestEdge, RequestSummary, RequestTally,
 };
 use sealane_core::diagnostics::summary::{ConnectionSide, truncate_text};
 use sealane_http::{ProxyError, ProxyErrorKind};
@@ -61,6 +61,10 @@ impl ProxyErrorTable {
             message: truncate_text(error.details()),
             request: error.request().to_owned(),
             count: 1,
+            denial: error.denial().map(|cause| ReportedDenial {
+                code: cause.code().to_owned(),
+                authorizer: error.authorizer().map(|authorizer| authorizer.service.clone()),
+            }),
         };
         tally.add(&RequestSummary { proxy_errors: vec![count], ..RequestSummary::default() });
     }

@@ -7,7 +7,6 @@ use crate::authz::ext_authz::request::{CheckPeer, CheckRequest};
 use crate::inbound::http::dispatch::InboundDispatch;
 use crate::inbound::http::enforcer::PolicyEnforcer;
 use crate::inbound::http::protected_headers::ProtectedHeaders;
-use crate::inbound::refusals::ACCESS_POLICY;
 use crate::outbound::http::authorizer::{AuthorizerClient, AuthorizerError};
 use futures::future::{BoxFuture, err};
 use http::StatusCode;
@@ -66,7 +65,8 @@ impl<'a> AuthorizerFilter<'a> {
                     if asks_for_login { ProxyErrorKind::Unauthenticated } else { ProxyErrorKind::Denied };
                 let denial = report(DenialCause::AuthorizerDenied);
                 let error = ProxyError::new(kind, &format!("AccessPolicy {denial}: {}", denial.cause))
-                    .caused_by(ACCESS_POLICY, &denial.policy)
+                    .denied_by(&denial)
+                    .with_authorizer(&call.authorizer)
                     .for_request(request);
                 LocalResponse::Refusal(Box::new(AuthorizerRefusal { error, status, headers, body }))
             }
@@ -77,7 +77,9 @@ impl<'a> AuthorizerFilter<'a> {
                 };
                 let denial = report(DenialCause::AuthorizerFailed);
                 let details = format!("AccessPolicy {denial}: {}: {error}", denial.cause);
-                LocalResponse::Error(ProxyError::new(kind, &details).caused_by(ACCESS_POLICY, &denial.policy))
+                LocalResponse::Error(
+                    ProxyError::new(kind, &details).denied_by(&denial).with_authorizer(&call.authorizer),
+                )
             }
         };
         if is_enforced { FilterAction::Respond(response) } else { FilterAction::Continue }

@@ -1,6 +1,5 @@
 //! The response to a request that an access policy refuses.
 
-use crate::inbound::refusals::ACCESS_POLICY;
 use sealane_http::{FilterAction, HeaderEdit, LazyPlan, ProxyError, ProxyErrorKind};
 use sealane_route::access::{Denial, DenialCause, TokenError};
 use sealane_route::matches::RouteRequest;
@@ -35,7 +34,5 @@ pub(super) fn respond(denials: &[Denial], request: &impl RouteRequest, plan: &mu
         }
         cause => format!("AccessPolicy {first}: {cause}"),
     };
-    FilterAction::reject(
-        ProxyError::new(kind, &details).caused_by(ACCESS_POLICY, &first.policy).for_request(request),
-    )
+    FilterAction::reject(ProxyError::new(kind, &details).denied_by(first).for_request(request))
 }
