@@ -2,6 +2,7 @@
 
 use super::{CallSide, Freshness};
 use sealane_core::diagnostics::requests::{RequestOutcome, RequestRate};
+use sealane_route::policy::GRPC_CODES;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -81,10 +82,7 @@ impl RequestLabels {
     /// The status, as in `503` or `gRPC UNAVAILABLE`.
     #[must_use]
     pub fn status_text(&self) -> String {
-        const GRPC_NAMES: &str = "OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS \
-            PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE \
-            DATA_LOSS UNAUTHENTICATED";
-        match (self.status, self.grpc_status.and_then(|code| GRPC_NAMES.split(' ').nth(code.into()))) {
+        match (self.status, self.grpc_status.and_then(|code| GRPC_CODES.get(usize::from(code)))) {
             (_, Some(name)) => format!("gRPC {name}"),
             (Some(0), _) => "no response".to_owned(),
             (Some(status), _) => status.to_string(),

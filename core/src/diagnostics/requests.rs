@@ -25,6 +25,8 @@ use std::net::IpAddr;
 pub const MAX_SUMMARY_ENTRIES: usize = 2_000;
 /// The most proxy errors, and the most ejections, in one [`RequestSummary`].
 pub const MAX_SUMMARY_CAUSES: usize = 200;
+/// The route under which proxies report the copies that they send to a mirror.
+pub const MIRROR_ROUTE: &str = "mirror";
 
 /// The requests from one workload to one backend, as the proxies at one end see them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

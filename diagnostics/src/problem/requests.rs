@@ -22,9 +22,7 @@ use super::context::DiagnosisContext;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use finding::Finding;
 use index::RequestIndex;
-
-/// The route under which proxies report the copies that they send to a mirror.
-const MIRROR_ROUTE: &str = "mirror";
+use sealane_core::diagnostics::requests::MIRROR_ROUTE;
 
 /// What the requests show, before it is compared with the other problems.
 pub(super) struct RequestDiagnosis<'a> {

@@ -1,6 +1,7 @@
 //! Why proxies answered requests themselves, and which endpoints they have ejected.
 
 use super::{RequestEdge, RequestSummary};
+use crate::diagnostics::summary::ConnectionSide;
 use crate::name::{ClusterName, EndpointId, ServiceKey};
 use crate::state::State;
 use std::net::IpAddr;
@@ -100,6 +101,16 @@ pub struct ReportedDenial {
     pub code: String,
     /// The external authorizer that refused the request, or that failed.
     pub authorizer: Option<ServiceKey>,
+}
+
+impl ProxyErrorCount {
+    /// Whether a called proxy denied whole connections, and not single requests.
+    #[must_use]
+    pub fn is_denied_connection(&self) -> bool {
+        self.cause == ProxyErrorCause::Denied
+            && self.edge.side == ConnectionSide::Called
+            && self.request.is_empty()
+    }
 }
 
 /// An endpoint, or a whole cluster, that calling proxies of the reporting cluster have ejected now.

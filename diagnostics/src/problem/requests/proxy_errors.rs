@@ -39,13 +39,6 @@ fn code(error: &ProxyErrorCount) -> Option<Code> {
     })
 }
 
-/// Whether a called proxy denied a whole connection, and not one request.
-fn is_denied_connection(error: &ProxyErrorCount) -> bool {
-    error.cause == ProxyErrorCause::Denied
-        && error.edge.side == ConnectionSide::Called
-        && error.request.is_empty()
-}
-
 /// Whether a caller answered a request with 403, because the called proxy denied its connection.
 fn is_relayed_denial(error: &ProxyErrorCount) -> bool {
     error.cause == ProxyErrorCause::Denied
@@ -59,8 +52,12 @@ pub(super) fn find<'a>(
     calls: &mut FailureIndex<'_>,
 ) -> Vec<Finding<'a>> {
     // Both ends report a denied connection as a failed one too. Only this report names the policy.
-    let denying: BTreeSet<_> =
-        backend.errors.iter().filter(|one| is_denied_connection(one.error)).map(|one| one.reporter).collect();
+    let denying: BTreeSet<_> = backend
+        .errors
+        .iter()
+        .filter(|one| one.error.is_denied_connection())
+        .map(|one| one.reporter)
+        .collect();
     for &cluster in &denying {
         calls.take_caused(backend.service, cluster, |call| {
             call.reporter == cluster && call.failure.reason == CallFailureReason::NotAllowed
@@ -73,7 +70,7 @@ pub(super) fn find<'a>(
     let finding = |mut errors: Vec<&IndexedError<'a>>| {
         errors.sort_by_key(|one| Reverse((one.is_ongoing, one.error.count)));
         let mut count = sum(errors.iter().map(|one| one.error.count));
-        if errors.iter().any(|one| is_denied_connection(one.error)) {
+        if errors.iter().any(|one| one.error.is_denied_connection()) {
             let relayed = backend.errors.iter().filter(|one| is_relayed_denial(one.error));
             // One request may try several connections, so the callers' count is the better one.
             count = relayed.map(|one| one.error.count).reduce(u64::saturating_add).unwrap_or(count);
@@ -129,7 +126,7 @@ impl<'a> ErrorGroup<'a, '_> {
 
     /// Whether the count is of connections that carried no counted request.
     fn counts_connections(&self) -> bool {
-        is_denied_connection(self.example.error) && self.backend.total.minute.refused == 0
+        self.example.error.is_denied_connection() && self.backend.total.minute.refused == 0
     }
 
     /// For a refusal, the share of its callers' requests from which it is a warning. `None` for a failure.

@@ -4,10 +4,8 @@ use crate::rest::count;
 use crate::rest::pagination::ValueFilter;
 use sealane_api::requests::{EjectionRow, ProxyErrorRow, RequestGrouping, RequestLabels, RequestRow};
 use sealane_core::diagnostics::requests::{
-    EdgeEnd, ProxyErrorCause, RequestCounts, RequestEdge, RequestFlow, RequestRate, RequestSummary,
-    ResponseStatus, flows,
+    EdgeEnd, RequestCounts, RequestEdge, RequestFlow, RequestRate, RequestSummary, ResponseStatus, flows,
 };
-use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::state::State;
 use std::cmp::Reverse;
@@ -232,9 +230,7 @@ impl<'a> RequestRows<'a> {
             message: error.message.clone(),
             request: non_empty(&error.request),
             requests: error.count,
-            counts_connections: error.cause == ProxyErrorCause::Denied
-                && error.edge.side == ConnectionSide::Called
-                && error.request.is_empty(),
+            counts_connections: error.is_denied_connection(),
         });
         rows.collect()
     }
@@ -276,6 +272,7 @@ fn by_status(counts: &RequestCounts) -> impl Iterator<Item = (Option<ResponseSta
 mod tests {
     use super::*;
     use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, PodRequests, RequestOutcome};
+    use sealane_core::diagnostics::summary::ConnectionSide;
     use sealane_core::testing::{TestFederation, key, name};
 
     #[test]

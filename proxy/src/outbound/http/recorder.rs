@@ -9,14 +9,12 @@ use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{EdgeRef, PodAttempt, RequestSample, RequestStatus};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_balance::outcome::{AttemptRecord, Outcome};
+use sealane_core::diagnostics::requests::MIRROR_ROUTE;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::{AttemptFailure, ProxyError, ProxyErrorKind, RequestEvent};
 use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The label `route` of a request's copy.
-const MIRROR_ROUTE: &str = "mirror";
 
 pub(super) struct OutboundRecorder {
     began: Instant,
