@@ -34,6 +34,18 @@ pub fn humanize_seconds(seconds: u64) -> String {
     }
 }
 
+/// Formats a latency in microseconds, as in `1.8 ms`, `38 ms` or `2.4 s`.
+#[must_use]
+pub fn humanize_latency(us: u64) -> String {
+    let ms = us as f64 / 1_000.0;
+    match us {
+        0..100 => format!("{ms:.2} ms"),
+        100..10_000 => format!("{ms:.1} ms"),
+        10_000..1_000_000 => format!("{ms:.0} ms"),
+        _ => format!("{:.1} s", ms / 1_000.0),
+    }
+}
+
 /// The error for text that is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a duration: write whole numbers with the units ms, s, m, h or d, as in 30s or 1h30m")]
@@ -125,5 +137,11 @@ mod tests {
         for bad in ["", "+", "30", "s", "-1s", "1.5h", "1y", "1h30", "1 h", "1µs", "18446744073709551615m"] {
             assert_eq!(parse_duration(bad), Err(DurationError(bad.to_owned())));
         }
+    }
+
+    #[test]
+    fn latency_is_rounded_to_its_magnitude() {
+        let formatted = [40, 420, 1_790, 37_600, 2_390_000].map(humanize_latency);
+        assert_eq!(formatted, ["0.04 ms", "0.4 ms", "1.8 ms", "38 ms", "2.4 s"]);
     }
 }

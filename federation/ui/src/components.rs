@@ -2,7 +2,7 @@
 
 use super::api_client::PageError;
 use maud::{Markup, Render, html};
-use sealane_core::time::Millis;
+use sealane_core::time::{Millis, humanize_latency};
 use sealane_trust::clock::{self, humanize_seconds};
 use std::fmt::Write;
 
@@ -195,13 +195,7 @@ pub(super) fn ago(ms: Option<u64>) -> String {
 
 /// Formats a latency in microseconds with a readable unit.
 pub(super) fn format_latency(us: Option<u64>) -> String {
-    match us {
-        None => NO_VALUE.to_owned(),
-        Some(us @ 0..1_000) => format!("{us} µs"),
-        Some(us @ 1_000..10_000) => format!("{}.{} ms", us / 1_000, us % 1_000 / 100),
-        Some(us @ 10_000..1_000_000) => format!("{} ms", us / 1_000),
-        Some(us) => format!("{}.{} s", us / 1_000_000, us % 1_000_000 / 100_000),
-    }
+    us.map_or_else(|| NO_VALUE.to_owned(), humanize_latency)
 }
 
 /// Formats a byte count with a readable unit.
@@ -289,7 +283,7 @@ mod tests {
     fn sizes_and_durations_are_compact() {
         assert_eq!(
             [999, 1_500, 20_000, 2_340_000].map(|us| format_latency(Some(us))),
-            ["999 µs", "1.5 ms", "20 ms", "2.3 s"]
+            ["1.0 ms", "1.5 ms", "20 ms", "2.3 s"]
         );
         assert_eq!(
             [0.0, 1e-6, 0.3333, 0.999_999, 1.0].map(percent),

@@ -2,6 +2,7 @@
 
 use sealane_api::requests::{Outcome, RequestRow, Requests};
 use sealane_client::output::{self, or_dash};
+use sealane_core::time::humanize_latency;
 
 /// The most proxy errors that are printed. `-o json` has more.
 const MAX_PRINTED_ERRORS: usize = 10;
@@ -67,13 +68,9 @@ fn columns(by: StatGrouping) -> Vec<Column> {
     }
 }
 
-/// Formats microseconds.
+/// Formats microseconds as one word, so that scripts can split a row at spaces.
 pub(crate) fn latency(us: u64) -> String {
-    match us as f64 / 1_000.0 {
-        ms @ ..10.0 => format!("{ms:.1}ms"),
-        ms @ ..1_000.0 => format!("{ms:.0}ms"),
-        ms => format!("{:.1}s", ms / 1_000.0),
-    }
+    humanize_latency(us).replace(' ', "")
 }
 
 fn quantile(us: u64) -> String {
