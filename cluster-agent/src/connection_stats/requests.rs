@@ -2,7 +2,7 @@
 
 use super::buckets::{BUCKET_PERIOD_MS, WindowBuckets};
 use sealane_core::diagnostics::requests::{
-    Ejection, MAX_SUMMARY_CAUSES, ProxyErrorCause, RECENT_WINDOW_MS, RequestSummary, RequestTally,
+    Ejection, ProxyErrorCause, RECENT_WINDOW_MS, RequestSummary, RequestTally,
 };
 use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub(super) struct RequestWindow {
     buckets: WindowBuckets<RequestTally>,
-    /// The services that had proxy errors, with the causes.
-    error_causes: WindowBuckets<BTreeSet<(ServiceKey, ProxyErrorCause)>>,
     /// The services of each proxy's last report that had requests.
     services: BTreeMap<u64, BTreeSet<ServiceKey>>,
     /// The ejections in each proxy's last report. They are a state, so they are not summed over time.
@@ -35,16 +33,27 @@ impl RequestWindow {
             .map(|(edge, _)| edge)
             .chain(report.proxy_errors.iter().map(|error| &error.edge));
         self.services.insert(proxy, edges.flat_map(|edge| [&edge.service, &edge.backend]).cloned().collect());
-        self.buckets.record(now, |tally| tally.add(report));
-        let mut is_new = false;
-        for error in &report.proxy_errors {
-            let key = (error.edge.service.clone(), error.cause);
-            let is_known = self.error_causes.recent(now).iter().any(|(_, causes)| causes.contains(&key));
-            self.error_causes.record(now, |causes| {
-                is_new |= causes.len() < MAX_SUMMARY_CAUSES && causes.insert(key) && !is_known;
-            });
+        let mut new_causes: BTreeSet<_> =
+            report.proxy_errors.iter().map(|error| (&error.edge.service, error.cause)).collect();
+        new_causes.retain(|&(service, cause)| !self.has_proxy_error(service, cause, now));
+        self.buckets.record(now, |tally| tally.add_counts(report));
+        // A cause that a full bucket drops must not count as new in every report.
+        new_causes.into_iter().any(|(service, cause)| self.has_proxy_error(service, cause, now))
+    }
+
+    fn has_proxy_error(&mut self, service: &ServiceKey, cause: ProxyErrorCause, now: u64) -> bool {
+        self.buckets.recent(now).iter().rev().any(|(_, tally)| tally.has_proxy_error(service, cause))
+    }
+
+    /// The sum of the buckets that began in the last `period_ms`.
+    fn sum(&mut self, period_ms: u64, now: u64) -> RequestTally {
+        let mut sum = RequestTally::default();
+        for (began, tally) in self.buckets.recent(now) {
+            if now.saturating_sub(*began) < period_ms {
+                sum.merge_counts(tally);
+            }
         }
-        is_new
+        sum
     }
 
     pub(super) fn disconnected(&mut self, proxy: u64) {
@@ -62,14 +71,7 @@ impl RequestWindow {
 
     /// The recent part of the last `minute`.
     pub(super) fn recent(&mut self, minute: &RequestSummary, now: u64) -> Option<RequestSummary> {
-        let mut sum = RequestTally::default();
-        let buckets = self
-            .buckets
-            .recent(now)
-            .iter()
-            .filter(|(began, _)| now.saturating_sub(*began) < RECENT_WINDOW_MS);
-        buckets.for_each(|(_, tally)| sum.add(&tally.clone().into_summary(0)));
-        sum.into_summary(RECENT_WINDOW_MS).into_recent(minute)
+        self.sum(RECENT_WINDOW_MS, now).into_summary(RECENT_WINDOW_MS).into_recent(minute)
     }
 
     /// The sum. Its period begins with the oldest report, so that the rate is right soon after traffic starts.
@@ -78,12 +80,10 @@ impl RequestWindow {
         let Some((oldest, _)) = buckets.front() else { return RequestSummary::default() };
         // A report covers the interval before it, and the next one is half an interval away on average.
         let period_ms = (now.saturating_sub(*oldest) + BUCKET_PERIOD_MS / 2).max(BUCKET_PERIOD_MS);
-        let mut sum = RequestTally::default();
-        for (_, tally) in buckets {
-            sum.add(&RequestSummary { ejections: Vec::new(), ..tally.clone().into_summary(0) });
+        let mut sum = self.sum(period_ms, now);
+        for ejections in self.ejections.values() {
+            sum.add_ejections(ejections);
         }
-        let ejections = self.ejections.values().flatten().cloned().collect();
-        sum.add(&RequestSummary { ejections, ..RequestSummary::default() });
         sum.into_summary(period_ms)
     }
 }

@@ -144,6 +144,20 @@ fn add_bounded<K: Ord + Clone, V: Clone>(
     true
 }
 
+fn merge<K: Ord + Clone, V: Clone>(
+    sums: &mut BTreeMap<K, V>,
+    more: &BTreeMap<K, V>,
+    add: impl Fn(&mut V, &V),
+) {
+    for (key, value) in more {
+        if let Some(sum) = sums.get_mut(key) {
+            add(sum, value);
+        } else {
+            sums.insert(key.clone(), value.clone());
+        }
+    }
+}
+
 /// The `limit` values with the lowest rank.
 fn top<K, V, R: Ord>(sums: BTreeMap<K, V>, limit: usize, rank: impl Fn(&V) -> R) -> Vec<V> {
     let mut values: Vec<V> = sums.into_values().collect();
@@ -153,8 +167,14 @@ fn top<K, V, R: Ord>(sums: BTreeMap<K, V>, limit: usize, rank: impl Fn(&V) -> R)
 }
 
 impl RequestTally {
-    /// Adds the counts of a summary.
+    /// Adds the counts and the ejections of a summary.
     pub fn add(&mut self, summary: &RequestSummary) {
+        self.add_counts(summary);
+        self.add_ejections(&summary.ejections);
+    }
+
+    /// Adds the counts of a summary.
+    pub fn add_counts(&mut self, summary: &RequestSummary) {
         self.omitted = self.omitted.saturating_add(summary.omitted);
         for (edge, counts) in &summary.edges {
             if !add_bounded(&mut self.edges, MAX_SUMMARY_ENTRIES, edge, counts, |sum| sum.add(counts)) {
@@ -167,16 +187,32 @@ impl RequestTally {
         }
         for error in &summary.proxy_errors {
             let key = (error.edge.clone(), error.cause, error.object.clone(), error.denial.clone());
-            add_bounded(&mut self.proxy_errors, MAX_SUMMARY_CAUSES, &key, error, |sum| {
-                *sum = ProxyErrorCount { count: sum.count.saturating_add(error.count), ..error.clone() };
-            });
+            add_bounded(&mut self.proxy_errors, MAX_SUMMARY_CAUSES, &key, error, |sum| sum.add(error));
         }
-        for ejection in &summary.ejections {
+    }
+
+    /// Adds the ejections of one proxy.
+    pub fn add_ejections(&mut self, ejections: &[Ejection]) {
+        for ejection in ejections {
             let key = (ejection.service.clone(), ejection.cluster.clone(), ejection.target.clone());
             add_bounded(&mut self.ejections, MAX_SUMMARY_CAUSES, &key, ejection, |sum| {
                 sum.proxies = sum.proxies.saturating_add(ejection.proxies);
             });
         }
+    }
+
+    /// Adds the counts of a later tally. It drops no entry, so the caller must bound the number of tallies.
+    pub fn merge_counts(&mut self, later: &RequestTally) {
+        self.omitted = self.omitted.saturating_add(later.omitted);
+        merge(&mut self.edges, &later.edges, RequestCounts::add);
+        merge(&mut self.pods, &later.pods, |sum, pod| sum.counts.add(&pod.counts));
+        merge(&mut self.proxy_errors, &later.proxy_errors, ProxyErrorCount::add);
+    }
+
+    /// Whether requests to a dialled service got proxy errors with this cause.
+    #[must_use]
+    pub fn has_proxy_error(&self, service: &ServiceKey, cause: ProxyErrorCause) -> bool {
+        self.proxy_errors.values().any(|error| error.cause == cause && error.edge.service == *service)
     }
 
     /// The sum, within the limits of a summary.

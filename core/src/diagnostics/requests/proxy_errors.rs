@@ -104,6 +104,11 @@ pub struct ReportedDenial {
 }
 
 impl ProxyErrorCount {
+    /// Adds the count of later errors, and takes their details.
+    pub(super) fn add(&mut self, later: &Self) {
+        *self = ProxyErrorCount { count: self.count.saturating_add(later.count), ..later.clone() };
+    }
+
     /// Whether a called proxy denied whole connections, and not single requests.
     #[must_use]
     pub fn is_denied_connection(&self) -> bool {
