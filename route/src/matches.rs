@@ -225,7 +225,7 @@ pub struct RequestMatch {
     pub query: Vec<(String, ValueMatch)>,
 }
 
-/// The first condition that a request does not meet.
+/// The first condition that a request does not meet. It omits the values of headers and query parameters, which may be secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch<'a> {
     /// The path differs.
@@ -235,11 +235,11 @@ pub enum Mismatch<'a> {
     #[error("the method is not {0}")]
     Method(&'a str),
     /// A header is missing or differs.
-    #[error("the header {0} does not match {1}")]
-    Header(&'a str, &'a ValueMatch),
+    #[error("the header {0} is missing or does not match")]
+    Header(&'a str),
     /// A query parameter is missing or differs.
-    #[error("the query parameter {0} does not match {1}")]
-    Query(&'a str, &'a ValueMatch),
+    #[error("the query parameter {0} is missing or does not match")]
+    Query(&'a str),
 }
 
 impl RequestMatch {
@@ -256,12 +256,12 @@ impl RequestMatch {
         }
         for (name, expected) in &self.headers {
             if !request.header(name).is_some_and(|value| expected.matches(&value)) {
-                return Err(Mismatch::Header(name, expected));
+                return Err(Mismatch::Header(name));
             }
         }
         for (name, expected) in &self.query {
             if !query_value(request.query(), name).is_some_and(|value| expected.matches(&value)) {
-                return Err(Mismatch::Query(name, expected));
+                return Err(Mismatch::Query(name));
             }
         }
         Ok(())

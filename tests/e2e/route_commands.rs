@@ -95,7 +95,7 @@ async fn check_explain(lab: &LocalLab, federation: &LocalFederation) -> Result<(
     let explain = "explain shop/cart --from east --path /beta/items";
     let split = [
         "HTTPRoute shop/canary comes from west",
-        "- HTTPRoute shop/canary rules[0] the header x-beta does not match \"yes\"",
+        "- HTTPRoute shop/canary rules[0] the header x-beta is missing or does not match",
         "+ HTTPRoute shop/canary rules[1] it matches",
         "Service shop/cart-v2:80 in west 50% west 50%",
     ];

@@ -14,6 +14,7 @@ use sealane_route::kind::ObjectKind;
 use sealane_route::matcher::RouteMatcher;
 use sealane_route::matches::{DescribedRequest, RouteRequest};
 use sealane_route::object::{Target, TargetKind};
+use sealane_route::redact::ConfigSharing;
 use sealane_route::table::{ActivePolicy, Backend, PortRoutes, Rule};
 use std::collections::BTreeSet;
 
@@ -140,8 +141,8 @@ fn match_port<'a>(
     let (matcher, kind) = (RouteMatcher::new(routes.clone()), routes.kind);
     let found = matcher.find(request).filter(|_| kind.is_http());
     let (selected, rules) = match kind.is_http() {
-        true => (found.as_ref().map(|found| found.rule), request_verdicts(&matcher, request)),
-        false => match_connection(&matcher, request),
+        true => (found.as_ref().map(|found| found.rule), request_verdicts(&matcher, request, model.sharing)),
+        false => match_connection(&matcher, request, model.sharing),
     };
     let outcome = match selected {
         None if kind == ObjectKind::GrpcRoute => "no rule matches, so the request fails".to_owned(),
@@ -169,11 +170,18 @@ fn match_port<'a>(
 
 type Verdicts<'a> = (Option<&'a Rule<Backend>>, Vec<RuleVerdict>);
 
-fn request_verdicts(matcher: &RouteMatcher, request: &DescribedRequest) -> Vec<RuleVerdict> {
+fn request_verdicts(
+    matcher: &RouteMatcher,
+    request: &DescribedRequest,
+    sharing: ConfigSharing,
+) -> Vec<RuleVerdict> {
     let found = matcher.find(request);
     let verdicts = matcher.by_precedence().map(|candidate| {
         let selected = found.as_ref().is_some_and(|found| std::ptr::eq(found.matched, candidate.matched));
         let reason = match candidate.matched.check(request) {
+            Err(_) if sharing == ConfigSharing::NamesOnly => {
+                "it does not match; this cluster does not share its rules".to_owned()
+            }
             Err(mismatch) => mismatch.to_string(),
             Ok(()) if selected => "it matches".to_owned(),
             Ok(()) => "it matches, but has a lower precedence".to_owned(),
@@ -184,7 +192,11 @@ fn request_verdicts(matcher: &RouteMatcher, request: &DescribedRequest) -> Vec<R
 }
 
 /// For a TLSRoute, the header `host` stands for the server name.
-fn match_connection<'a>(matcher: &'a RouteMatcher, request: &DescribedRequest) -> Verdicts<'a> {
+fn match_connection<'a>(
+    matcher: &'a RouteMatcher,
+    request: &DescribedRequest,
+    sharing: ConfigSharing,
+) -> Verdicts<'a> {
     let host = request.header("host").map(|host| String::from_utf8_lossy(&host).into_owned());
     let selected = matcher.find_for_connection(host.as_deref());
     let verdict = |rule: &Rule<Backend>| {
@@ -192,9 +204,54 @@ fn match_connection<'a>(matcher: &'a RouteMatcher, request: &DescribedRequest) -
         let reason = match (is_selected, rule.server_names.as_slice()) {
             (true, _) => "it takes the whole connection".to_owned(),
             (false, []) => "it has a lower precedence".to_owned(),
+            (false, _) if sharing == ConfigSharing::NamesOnly => {
+                "it is not the best match for the server name".to_owned()
+            }
             (false, names) => format!("it is not the best match for the server name: {}", names.join(", ")),
         };
         RuleVerdict { rule: rule_name(matcher.routes().kind, rule), selected: is_selected, reason }
     };
     (selected, matcher.routes().rules.iter().map(verdict).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_route::matches::{RequestMatch, ValueMatch};
+
+    #[test]
+    fn verdicts_hide_values_and_after_the_opt_out_all_conditions() {
+        let secret = vec![("key".to_owned(), ValueMatch::Exact("s3cret".to_owned()))];
+        let rule = Rule {
+            route: "shop/cart".to_owned(),
+            index: 0,
+            name: None,
+            matches: vec![
+                RequestMatch { headers: secret.clone(), ..RequestMatch::default() },
+                RequestMatch { query: secret, ..RequestMatch::default() },
+            ],
+            server_names: Vec::new(),
+            filters: Filters::default(),
+            backends: Vec::new(),
+            timeouts: Default::default(),
+            retry: None,
+        };
+        let matcher = RouteMatcher::new(PortRoutes { kind: ObjectKind::HttpRoute, rules: vec![rule] });
+        let request =
+            DescribedRequest { method: "GET".to_owned(), target: "/".to_owned(), headers: Vec::new() };
+        let reasons = |sharing| -> Vec<String> {
+            request_verdicts(&matcher, &request, sharing).into_iter().map(|verdict| verdict.reason).collect()
+        };
+        assert_eq!(
+            reasons(ConfigSharing::Details),
+            [
+                "the header key is missing or does not match",
+                "the query parameter key is missing or does not match"
+            ]
+        );
+        assert_eq!(
+            reasons(ConfigSharing::NamesOnly),
+            ["it does not match; this cluster does not share its rules"; 2]
+        );
+    }
 }
