@@ -38,6 +38,11 @@ pub fn without_value(reason: String) -> String {
     }
 }
 
+/// Checks a method, or the name of a header or query parameter. The error omits the text, which may be a pasted secret.
+pub(crate) fn ensure_token(text: &str, field: &str) -> Result<(), SpecError> {
+    ensure(is_token(text), field, "must be a name without spaces, colons or other separators")
+}
+
 pub(crate) fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_token_byte)
 }

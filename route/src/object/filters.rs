@@ -5,7 +5,7 @@ use super::{BackendRef, ObjectKey, read};
 use crate::filter::{Cors, Filters, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, split_origin};
 use crate::kind::ObjectKind;
 use crate::limits::MAX_MIRRORS;
-use crate::validation::{SpecError, ensure, is_token};
+use crate::validation::{SpecError, ensure, ensure_token};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -105,8 +105,13 @@ pub(super) fn parse(
 fn header_modifier(value: &Value, field: &str) -> Result<HeaderModifier, SpecError> {
     let modifier: HeaderModifier = read(value, field)?;
     let headers = || modifier.set.iter().chain(&modifier.add);
+    for (list, entries) in [("set", &modifier.set), ("add", &modifier.add)] {
+        for (at, header) in entries.iter().enumerate() {
+            ensure_token(&header.name, &format!("{field}.{list}[{at}].name"))?;
+        }
+    }
+    check_names(&modifier.remove, &format!("{field}.remove"))?;
     for name in headers().map(|header| &header.name).chain(&modifier.remove) {
-        ensure(is_token(name), field, format!("{name:?} is not a valid header name"))?;
         let hint = if name.eq_ignore_ascii_case("host") { "; use URLRewrite" } else { "" };
         let is_free = !PROTECTED_HEADERS.iter().any(|protected| name.eq_ignore_ascii_case(protected));
         ensure(is_free, field, format!("a filter cannot change the header {name}{hint}"))?;
@@ -116,6 +121,10 @@ fn header_modifier(value: &Value, field: &str) -> Result<HeaderModifier, SpecErr
         ensure(is_text, field, format!("the value of {} has a control character", header.name))?;
     }
     Ok(modifier)
+}
+
+fn check_names(names: &[String], field: &str) -> Result<(), SpecError> {
+    names.iter().enumerate().try_for_each(|(at, name)| ensure_token(name, &format!("{field}[{at}]")))
 }
 
 pub(super) fn check_path(path: &str, field: &str) -> Result<(), SpecError> {
@@ -165,9 +174,9 @@ fn cors(value: &Value, field: &str) -> Result<Cors, SpecError> {
         let reason = format!("{origin:?} is not an origin such as https://shop.example");
         ensure(split_origin(origin).is_some(), &format!("{field}.allowOrigins"), reason)?;
     }
-    for name in cors.allow_methods.iter().chain(&cors.allow_headers).chain(&cors.expose_headers) {
-        ensure(is_token(name), field, format!("{name:?} is not a valid method or header name"))?;
-    }
+    check_names(&cors.allow_methods, &format!("{field}.allowMethods"))?;
+    check_names(&cors.allow_headers, &format!("{field}.allowHeaders"))?;
+    check_names(&cors.expose_headers, &format!("{field}.exposeHeaders"))?;
     Ok(cors)
 }
 

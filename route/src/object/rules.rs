@@ -7,7 +7,7 @@ use crate::kind::ObjectKind;
 use crate::limits::{MAX_BACKENDS, MAX_RETRIES};
 use crate::matches::{PathMatch, Pattern, RequestMatch, ValueMatch};
 use crate::table::{Retry, Rule, Timeouts, WeightedBackend};
-use crate::validation::{SpecError, ensure, is_token};
+use crate::validation::{SpecError, ensure, ensure_token};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -201,11 +201,7 @@ fn named_matches(
 ) -> Result<Vec<(String, ValueMatch)>, SpecError> {
     let mut matches: Vec<(String, ValueMatch)> = Vec::new();
     for (at, raw) in raw.into_iter().enumerate() {
-        ensure(
-            is_token(&raw.name),
-            &format!("{field}[{at}].name"),
-            format!("{:?} is not a valid name", raw.name),
-        )?;
+        ensure_token(&raw.name, &format!("{field}[{at}].name"))?;
         let (name, value) =
             (normalize(&raw.name), value_match(raw.r#type, raw.value, &format!("{field}[{at}].value"))?);
         if matches.iter().all(|(earlier, _)| *earlier != name) {

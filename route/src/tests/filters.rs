@@ -63,3 +63,18 @@ fn mirror_takes_a_percent_or_a_fraction() {
     let shares: Vec<u32> = route.rules()[0].filters.mirrors.iter().map(|mirror| mirror.per_million).collect();
     assert_eq!(shares, [1_000_000, 50_000, 1_000]);
 }
+
+#[test]
+fn invalid_header_name_is_located_but_not_quoted() {
+    let modifier =
+        |body: &str| format!("filters: [{{type: RequestHeaderModifier, requestHeaderModifier: {{{body}}}}}]");
+    for (rule, field) in [
+        (modifier("add: [{name: 'key: s3cret', value: a}]"), "add[0].name"),
+        (modifier("remove: [a, 'key: s3cret']"), "remove[1]"),
+        ("filters: [{type: CORS, cors: {allowHeaders: ['key: s3cret']}}]".to_owned(), "allowHeaders[0]"),
+        ("matches: [{headers: [{name: 'key: s3cret', value: a}]}]".to_owned(), "headers[0].name"),
+    ] {
+        let text = format!("{:?}", compiled(&[http(&format!("{{{rule}}}"))]));
+        assert!(text.contains(field) && !text.contains("s3cret"), "{text}");
+    }
+}
