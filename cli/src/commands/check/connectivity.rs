@@ -26,7 +26,8 @@ pub(super) struct TestCallEnds<'a> {
     pub(super) from: &'a ClusterName,
 }
 
-/// Makes the test call. The exit code says whether it passed, and the callers succeed.
+/// Makes the test call. The exit code says whether it passed, and no callers are known to fail. Unreadable traffic is
+/// only a warning, because older servers do not report it.
 ///
 /// # Errors
 /// Fails if no proxy could make the call.
@@ -55,13 +56,11 @@ pub(super) async fn run(
     // Show the test call's steps even if a query fails.
     let failure = TestCallFailure::find(&hops, failure_reason);
     let has_test_failed = failure.is_some() || hops.is_empty();
-    let mut notes = limitations(&proxy, &hops);
+    let notes = limitations(&proxy, &hops);
     let error = explained.as_ref().err().or(problems.as_ref().err()).or(requests.as_ref().err());
-    notes.extend(
-        error
-            .filter(|_| !has_test_failed)
-            .map(|error| format!("The callers' traffic was not fully checked: {error:#}")),
-    );
+    let callers_error = error.map(|error| format!("{error:#}")).or_else(|| {
+        matches!(problems, Ok(None)).then(|| "the servers are too old to report problems".to_owned())
+    });
     let (explained, problems) = (explained.ok(), problems.ok().flatten());
     let evidence = CallerEvidence {
         service: &service,
@@ -86,7 +85,7 @@ pub(super) async fn run(
             .or_else(|| advice(failure, &hops, &verdict.causes, no_route_reasons))
     });
     let ok = !has_test_failed && !verdict.callers_fail;
-    let report = TestCallReport { ok, service, from, proxy, hops, path, hint, verdict, notes };
+    let report = TestCallReport { ok, service, from, proxy, hops, path, hint, verdict, callers_error, notes };
     sealane_client::output::print(format, &report, text)?;
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -216,5 +215,19 @@ mod tests {
             "the call did not reach the application",
         ];
         assert_eq!(output.lines().skip(3).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn unreadable_traffic_is_a_warning_and_qualifies_the_result() {
+        let report =
+            TestCallReport { ok: true, hops: vec![hop("answer", None)], ..TestCallReport::default() };
+        assert!(text(&report).ends_with("the call succeeded"));
+        let report = TestCallReport { callers_error: Some("timeout".to_owned()), ..report };
+        let output = text(&report);
+        assert!(output.contains("  ! callers      not fully checked: timeout\n"), "{output}");
+        assert!(
+            output.ends_with("the call succeeded, but it is unknown whether callers of this service fail")
+        );
+        assert_eq!(serde_json::to_value(&report).unwrap()["callers_error"], "timeout");
     }
 }

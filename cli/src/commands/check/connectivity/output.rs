@@ -12,7 +12,7 @@ use std::time::Duration;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct TestCallReport {
-    /// Whether every step passed, and the cluster's callers do not fail.
+    /// Whether every step passed, and the cluster's callers are not known to fail.
     pub(super) ok: bool,
     pub(super) service: String,
     pub(super) from: String,
@@ -26,6 +26,9 @@ pub(super) struct TestCallReport {
     pub(super) hint: Option<String>,
     #[serde(flatten)]
     pub(super) verdict: CallerVerdict,
+    /// Why the callers' traffic or its problems could not be read. The verdict may then miss failures.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) callers_error: Option<String>,
     /// What this check could not test.
     pub(super) notes: Vec<String>,
 }
@@ -71,6 +74,9 @@ pub(super) fn text(report: &TestCallReport) -> String {
     text.extend(notes.iter().map(|note| format!("\n{}", one_line(note.clone()))));
     let has_passed = !hops.is_empty() && hops.iter().all(|hop| hop.failed.is_none());
     text.push_str(match (ok, has_passed, has_step(hops, TestCallStep::Answer)) {
+        (true, ..) if report.callers_error.is_some() => {
+            "\nthe call succeeded, but it is unknown whether callers of this service fail"
+        }
         (true, ..) => "\nthe call succeeded",
         (false, true, true) => "\nthe test request passed, but callers of this service fail",
         (false, true, false) => "\nthe test connection passed, but callers of this service fail",
@@ -118,6 +124,9 @@ fn caller_lines(report: &TestCallReport) -> String {
                 "requests from {from} in the last minute: {requests} sent, {failures} failed, {refused} refused"
             ),
         );
+    }
+    if let Some(error) = &report.callers_error {
+        text += &line(CheckOutcome::Warning, "callers", &format!("not fully checked: {error}"));
     }
     let result = if report.ok { CheckOutcome::Warning } else { CheckOutcome::Failed };
     for Problem { code, subject, message, next_step, .. } in problems {
