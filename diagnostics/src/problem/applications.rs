@@ -177,7 +177,7 @@ fn caller_denied_problem(
         affects: impact.describe(),
         message: format!("{cluster} refuses callers of {service}{why}"),
         next_step: format!(
-            "run `sealane explain {service} --from {from}`: it lists the callers, the AccessPolicies and the causes. \
+            "compare the callers in {from} with the AccessPolicies that `sealane policies {service}` shows. \
              An allow rule helps only a caller that no rule matches{annotation}"
         ),
     }

@@ -81,7 +81,11 @@ impl DiagnosisFixture {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        find(&self.input())
+        let problems = find(&self.input());
+        for Problem { next_step, .. } in &problems {
+            assert!(!next_step.contains("sealane explain"), "explain would recommend itself: {next_step}");
+        }
+        problems
     }
 
     fn input(&self) -> DiagnosisInput<'_> {

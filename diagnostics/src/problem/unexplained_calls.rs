@@ -113,8 +113,8 @@ fn problem(
             )
         }
         Some(from) => format!(
-            "run `sealane explain {service} --from {from}`: it shows every endpoint and gateway, and why \
-             it is used or not"
+            "read the logs of the calling proxies in {from}. `sealane endpoints {service} --from {from}` lists the \
+             endpoints and gateways that they use"
         ),
         None => format!("check the logs of the proxies of {service}{there}"),
     };

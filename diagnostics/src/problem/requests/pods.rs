@@ -225,7 +225,7 @@ fn ejected<'a>(
             list(targets)
         ),
         next_step: format!(
-            "read the logs of these pods and their sidecars. `sealane explain {service} --from {from}` shows where requests go"
+            "read the logs of these pods and their sidecars. `sealane endpoints {service} --from {from}` lists the others"
         ),
     };
     let symptom = (bad > 0).then(|| Symptom {

@@ -213,13 +213,13 @@ impl<'a> ErrorGroup<'a, '_> {
     }
 
     fn next_step(&self) -> String {
-        let IndexedError { reporter, error, .. } = self.example;
-        let (service, from) = (&error.edge.service, error.edge.ends(reporter)[0].cluster.unwrap_or(reporter));
-        let explain = format!("`sealane explain {service} --from {from}`");
+        let error = self.example.error;
+        let service = &error.edge.service;
         match error.cause {
             ProxyErrorCause::Denied => {
                 format!(
-                    "if these requests should pass, change the policy. {explain} lists the callers and the rules"
+                    "if these requests should pass, change the policy. `sealane policies {}` shows its rules",
+                    error.edge.backend
                 )
             }
             ProxyErrorCause::Unauthenticated => {
