@@ -122,6 +122,7 @@ pub struct ProxyError {
 struct Attribution {
     object: String,
     request: String,
+    is_relayed: bool,
     denial: Option<DenialCause>,
     authorizer: Option<Arc<Authorizer>>,
 }
@@ -177,6 +178,17 @@ impl ProxyError {
     #[must_use]
     pub fn authorizer(&self) -> Option<&Authorizer> {
         self.attribution.as_ref()?.authorizer.as_deref()
+    }
+
+    pub(crate) fn relayed(mut self) -> Self {
+        self.attribution.get_or_insert_default().is_relayed = true;
+        self
+    }
+
+    /// Whether the error only repeats the response of the called proxy, which knows and reports the cause.
+    #[must_use]
+    pub fn is_relayed(&self) -> bool {
+        self.attribution.as_ref().is_some_and(|attribution| attribution.is_relayed)
     }
 
     /// Keeps the method and the path of the refused request.

@@ -83,7 +83,7 @@ impl Subrequest {
 pub(crate) fn check_proxy_status(status: Option<ProxyStatus<'_>>) -> Result<(), ProxyError> {
     let Some(status) = status else { return Ok(()) };
     let details = format!("its proxy answered: {}", status.details().unwrap_or_default());
-    Err(ProxyError::new(ProxyErrorKind::Denied, &details))
+    Err(ProxyError::new(ProxyErrorKind::Denied, &details).relayed())
 }
 
 /// Collects a response, within the size limit and the buffer budget.

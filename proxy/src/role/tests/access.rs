@@ -37,6 +37,22 @@ async fn unmatched_caller_is_denied_in_handshake_and_reported() {
 }
 
 #[tokio::test]
+async fn denial_names_the_pods_port_if_a_rule_lists_only_another() {
+    let app = greeting_app("secret").await;
+    let mut chain = ProxyChain::to(app).await;
+    let rules = vec![AccessRule { ports: vec![80], ..AccessRule::default() }];
+    let policy = AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Enforce, rules };
+    let closed = TargetItem { access: [policy].into_iter().collect(), ..target(ENDPOINT, None, app) };
+    chain.server.apply(vec![inbound(vec![closed], &["east"])]);
+    assert!(read_response(chain.entry).await.is_err());
+    let incoming = &chain.server.connections("inbound", 1).await[0];
+    assert!(
+        incoming["reason"].as_str().unwrap().ends_with(&format!("the pod's port {}", app.port())),
+        "{incoming}"
+    );
+}
+
+#[tokio::test]
 async fn audit_policy_allows_and_reports_callers() {
     let app = greeting_app("hello").await;
     let mut chain = ProxyChain::to(app).await;

@@ -46,6 +46,9 @@ pub(crate) struct ProxyErrorTable(Mutex<PendingErrors>);
 impl ProxyErrorTable {
     /// Counts an error response, or a denied connection.
     pub(crate) fn record(&self, mut edge: RequestEdge, error: &ProxyError) {
+        if error.is_relayed() {
+            return;
+        }
         let PendingErrors { tally, plaintext_callers } = &mut *lock(&self.0);
         if edge.side == ConnectionSide::Called && !edge.is_encrypted {
             if plaintext_callers.len() < MAX_PLAINTEXT_CALLERS {

@@ -174,6 +174,12 @@ async fn login_redirect_reaches_an_http1_client() {
             .expect(&format!("HTTP/1.1 302 Found|Proxy-Status: {REFUSED}|{fields}|Content-Length: 6||log in"))
             .await;
     }
+    let report = mesh.pods[0].proxy.context.metrics.requests.take_report();
+    let denial = report.proxy_errors[0].denial.clone().unwrap();
+    assert_eq!(
+        (denial.code.as_str(), denial.authorizer),
+        ("authorizer_denied", Some(authorizer(Http).service))
+    );
     app.assert_no_request();
 }
 
