@@ -207,11 +207,19 @@ impl ProxyStatsCollector {
     }
 }
 
-/// Adds the pod name to the address of each inbound failure, since a proxy knows only the address.
+/// Adds the pod name to the address of each failure at a pod of this cluster, since a proxy knows only the address.
 fn name_pods(failures: &mut [CallFailure], index: &ClusterIndex) {
-    for failure in failures.iter_mut().filter(|failure| failure.side == ConnectionSide::Called) {
+    for failure in failures {
         let Ok(address) = failure.address.parse::<SocketAddr>() else { continue };
-        if let Some((pod, _)) = index.pod_at(&failure.service.namespace, address.ip()) {
+        // A caller may have dialled another cluster, so only an endpoint of the service names its pod.
+        let called = index
+            .pod_at(&failure.service.namespace, address.ip())
+            .filter(|_| failure.side == ConnectionSide::Called);
+        let pod = called.map(|(pod, _)| pod.clone()).or_else(|| {
+            let mut endpoints = index.slices_of(&failure.service).flat_map(|(_, slice)| &slice.endpoints);
+            Some(endpoints.find(|endpoint| endpoint.address == address.ip())?.pod.as_ref()?.key.clone())
+        });
+        if let Some(pod) = pod {
             failure.address = truncate_text(&format!("{address} (pod {pod})"));
         }
     }

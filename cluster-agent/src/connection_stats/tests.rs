@@ -1,6 +1,6 @@
 use super::*;
 use prost::Message;
-use sealane_agent_model::catalog::testing::pod;
+use sealane_agent_model::catalog::testing::{endpoint, pod, slice};
 use sealane_agent_model::index::IndexChange;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::requests::{ProxyErrorCause, ProxyErrorCount, RequestEdge, RequestSummary};
@@ -287,7 +287,7 @@ fn proxy_stats_accumulate_in_totals() {
 }
 
 #[test]
-fn inbound_failure_names_the_pod() {
+fn failure_in_the_own_cluster_names_the_pod() {
     let mut index = ClusterIndex::default();
     index.apply(IndexChange::Put(pod(None)));
     let at = |side, location: &str| CallFailure { side, ..failure(location) };
@@ -300,6 +300,11 @@ fn inbound_failure_names_the_pod() {
     name_pods(&mut failures, &index);
     let addresses = failures.map(|failure| failure.address);
     assert_eq!(addresses, ["10.1.0.1:80 (pod shop/web-0)", elsewhere, here]);
+
+    index.apply(IndexChange::Put(slice(vec![endpoint("10.1.0.2", Some("web-1"))])));
+    let mut failures = [CallFailure { service: service("web"), ..at(ConnectionSide::Calling, elsewhere) }];
+    name_pods(&mut failures, &index);
+    assert_eq!(failures[0].address, "10.1.0.2:80 (pod shop/web-1)");
 }
 
 #[test]
