@@ -91,8 +91,9 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
         _ => format!("{more_in_group} more {}s: `sealane status -o json` names them", subject.kind),
     };
     let changed = last_change(problem, now).unwrap_or_default();
+    let affects = describe_impact(affects, &problem.affected_services);
     let lines = [
-        ("affected", affects),
+        ("affected", &affects),
         ("changed", &changed),
         ("next step", next_step),
         ("more", &more),
@@ -104,6 +105,18 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
         }
     }
     text.push('\n');
+}
+
+/// Appends the other services whose requests fail or are slow because of a problem.
+fn describe_impact(affects: &str, services: &[String]) -> String {
+    const MAX_SHOWN: usize = 10;
+    if services.is_empty() {
+        return affects.to_owned();
+    }
+    let (shown, rest) = services.split_at(services.len().min(MAX_SHOWN));
+    let separator = if affects.is_empty() { "" } else { "; " };
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    format!("{affects}{separator}also affected: {}{more}", shown.join(", "))
 }
 
 /// Says when and how the problem's service was last changed.
@@ -137,7 +150,8 @@ mod tests {
         "problems": [
             {"code": "gateway-unreachable", "severity": "error", "subject": {"kind": "cluster", "name": "west"},
              "since": "2026-12-21T02:51:00Z", "affects": "callers in east", "message": "east can not\nreach west",
-             "next_step": "open port 15443", "docs": "/ui/problems/gateway-unreachable", "new": 1},
+             "next_step": "open port 15443", "docs": "/ui/problems/gateway-unreachable", "new": 1,
+             "affected_services": ["shop/a", "shop/b"]},
             {"code": "later", "severity": "notice", "subject": {"kind": "pod", "name": "shop/a", "cluster": "west"},
              "last_change": {"revision": "1.6", "at": "2026-12-21T02:50:00Z", "by": "", "code": "route-changed",
                              "what": "west changed\nit", "subject": {"kind": "cluster", "name": "west"}},
@@ -151,7 +165,7 @@ mod tests {
         let expected = "\
 error: cluster west: gateway-unreachable, since 2026-12-21T02:51:00Z (12m ago)
   east can not\\nreach west
-  affected   callers in east
+  affected   callers in east; also affected: shop/a, shop/b
   next step  open port 15443
   more       sealane problem gateway-unreachable
 
