@@ -10,7 +10,7 @@ use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Vec<Problem> {
     let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName, CallFailureReason), Vec<ReportedFailure<'a>>> =
@@ -96,19 +96,6 @@ fn has_other_endpoints(
     ready.len() > addresses
 }
 
-/// An application's address, with its pod if that got requests in the last minute.
-fn describe_address(context: &DiagnosisContext<'_>, cluster: &ClusterName, address: &str) -> String {
-    let pod = address.parse::<SocketAddr>().ok().and_then(|address| {
-        let (_, summary, _) = context.summaries().find(|(reporter, ..)| reporter.name == *cluster)?;
-        summary
-            .requests
-            .pods
-            .iter()
-            .find(|pod| pod.address == Some(address.ip()) && pod.pod.parse::<IpAddr>().is_err())
-    });
-    quote_untrusted(&pod.map_or_else(|| address.to_owned(), |pod| format!("{} ({address})", pod.pod)))
-}
-
 fn application_problem(
     context: &DiagnosisContext<'_>,
     (service, cluster, reason): (&ServiceKey, &ClusterName, CallFailureReason),
@@ -120,8 +107,7 @@ fn application_problem(
         impact.affects_callers() || !has_other_endpoints(context, (service, cluster), calls, addresses.len());
     let others =
         if affects_callers { "" } else { "new connections go to the other endpoints of the service" };
-    let known = addresses.into_iter().filter(|address| !address.is_empty());
-    let at = list(known.map(|address| describe_address(context, cluster, address)));
+    let at = context.describe_addresses(cluster, addresses);
     let at = if at.is_empty() { at } else { format!(" at {at}") };
     let on_kubernetes = context.facts.state.cluster_named(cluster).is_some_and(|c| c.uid.is_some());
     let port = if on_kubernetes { "`targetPort` of its Service" } else { "port in its EndpointSlice" };

@@ -1,5 +1,6 @@
 //! Context shared by all problem checks: which clusters are usable, and which services only one cluster serves.
 
+use super::formatting::{list, quote_untrusted};
 use super::{ClusterObservation, DiagnosisInput};
 use sealane_core::compute::ViewComputation;
 use sealane_core::compute::liveness::{self, Liveness};
@@ -10,7 +11,7 @@ use sealane_core::state::{Cluster, LaneVerdict, Lease, Shard, StoredEndpoint};
 use sealane_core::time::Millis;
 use sealane_core::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// While the servers suspect their own connectivity (most clusters went silent at once), an agent without a heartbeat for
 /// this long counts as silent.
@@ -142,6 +143,27 @@ impl<'a> DiagnosisContext<'a> {
     /// The time `ms` milliseconds ago.
     pub(super) fn ago(&self, ms: u64) -> Millis {
         Millis(self.facts.now.0.saturating_sub(ms))
+    }
+
+    /// Lists the addresses of failed connections to a cluster. Adds the pod where the reporting agent did not, if that pod got
+    /// requests in the last minute.
+    pub(super) fn describe_addresses(&self, cluster: &ClusterName, addresses: BTreeSet<&str>) -> String {
+        let pod_at = |address: &str| {
+            let ip = address.parse::<SocketAddr>().ok()?.ip();
+            let (_, summary, _) = self.summaries().find(|(reporter, ..)| reporter.name == *cluster)?;
+            summary
+                .requests
+                .pods
+                .iter()
+                .find(|pod| pod.address == Some(ip) && pod.pod.parse::<IpAddr>().is_err())
+        };
+        let named = addresses.into_iter().filter(|address| !address.is_empty()).map(|address| {
+            match pod_at(address) {
+                Some(pod) => quote_untrusted(&format!("{address} (pod {})", pod.pod)),
+                None => quote_untrusted(address),
+            }
+        });
+        list(named.collect::<BTreeSet<_>>())
     }
 }
 

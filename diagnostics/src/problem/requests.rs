@@ -88,6 +88,7 @@ impl<'a> RequestDiagnosis<'a> {
             let ejected = pods::find_ejected(context, backend, &all);
             all.extend(ejected);
         }
+        proxy_errors::remove_authorizer_refusals(&mut all);
         let mut problems = chains::collapse(&self.index, all);
         for problem in &mut problems {
             if problem.affects_traffic() && self.gets_only_copies(problem) {

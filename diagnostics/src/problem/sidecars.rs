@@ -5,7 +5,7 @@
 
 use super::calls::{FailureIndex, MIN_BROKEN_CALLS, ReportedFailure};
 use super::context::DiagnosisContext;
-use super::formatting::{list, quote_untrusted};
+use super::formatting::quote_untrusted;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_core::diagnostics::summary::{
     ALL_PODS_SUFFIX, CallFailureReason, SidecarFault, SidecarFaultKind,
@@ -47,7 +47,7 @@ pub(super) fn find<'a>(
             call.failure.reason == CallFailureReason::UpstreamUnreachable
                 && addresses.contains(call.failure.address.as_str())
         });
-        let at = list(addresses.into_iter().map(quote_untrusted));
+        let at = context.describe_addresses(cluster, addresses);
         let (what, next_step) = match refusal(context, (service, cluster), &group) {
             Some(refusal) => (
                 format!("at {at} in {cluster} {refusal}"),

@@ -6,6 +6,7 @@ mod chains;
 mod clusters;
 mod config;
 mod networks;
+mod refusals;
 mod requests;
 mod root_causes;
 mod services;

@@ -178,6 +178,7 @@ fn estimate_request_bytes(requests: &RequestSummary) -> usize {
             + error.object.len()
             + error.message.len()
             + error.request.len()
+            + error.denial.as_ref().map_or(0, |denial| denial.code.len())
     });
     let ejections = requests.ejections.iter().map(size_of_val);
     let objects =

@@ -3,11 +3,12 @@
 //! Invariant: a problem is dropped only for one that stays and names its service. Services that fail in a cycle, with no cause
 //! outside it, all keep their problems.
 
-use super::baseline::{client_errors, unanswered};
-use super::finding::{Finding, Symptom, SymptomKind};
+use super::baseline::{client_errors, is_client_error, unanswered};
+use super::finding::{Finding, Symptom, SymptomKind, describe_statuses};
 use super::index::{IndexedFlow, RequestIndex, sum};
 use crate::problem::formatting::list;
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::diagnostics::requests::RequestCounts;
 use sealane_core::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,6 +18,8 @@ const MAX_SYMPTOMS: usize = 500;
 const MAX_SYMPTOMS_PER_HARMED_REQUEST: u64 = 2;
 /// A dependency that harms fewer than one request for this many is none of the causes.
 const MAX_SYMPTOMS_PER_CONTRIBUTION: u64 = 10;
+/// A service that gets more client errors than this for each of its failures evidently tolerates them.
+const MAX_CLIENT_ERRORS_PER_FAILURE: u64 = 4;
 
 pub(super) fn collapse(index: &RequestIndex<'_>, mut findings: Vec<Finding<'_>>) -> Vec<Problem> {
     let graph = CallGraph::new(index, &findings);
@@ -30,10 +33,20 @@ pub(super) fn collapse(index: &RequestIndex<'_>, mut findings: Vec<Finding<'_>>)
         .filter(|(at, all)| all.keys().any(|cause| !leads_to(cause, at)))
         .map(|(at, _)| *at)
         .collect();
+    let unexplained = causes.iter().filter(|(_, direct)| direct.is_empty());
+    let mut notes: BTreeMap<usize, Note> =
+        unexplained.filter_map(|(at, _)| Some((*at, graph.rejecting_dependency(&findings[*at])?))).collect();
     let mut consequences: BTreeMap<usize, Vec<Consequence<'_>>> = BTreeMap::new();
     for at in &dropped {
-        let Finding { symptom: Some(symptom), problem, .. } = &findings[*at] else { continue };
+        let Finding { symptom: Some(symptom), problem, authorizer, .. } = &findings[*at] else { continue };
         for (root, distance) in reached[at].iter().filter(|(root, _)| !dropped.contains(root)) {
+            // The mistake may be in the policy, such as a wrong protocol or a short timeout.
+            if authorizer.is_some() {
+                notes.entry(*root).or_insert_with(|| Note {
+                    message: problem.message.clone(),
+                    next_step: format!("{}. Also {}", findings[*root].problem.next_step, problem.next_step),
+                });
+            }
             let (service, kind, severity) = (symptom.service, symptom.kind, problem.severity);
             consequences.entry(*root).or_default().push(Consequence {
                 distance: *distance,
@@ -46,8 +59,19 @@ pub(super) fn collapse(index: &RequestIndex<'_>, mut findings: Vec<Finding<'_>>)
     for (root, consequences) in consequences {
         add_consequences(&mut findings[root].problem, consequences);
     }
+    for (at, note) in notes {
+        let problem = &mut findings[at].problem;
+        problem.message += &format!("; {}", note.message);
+        problem.next_step = note.next_step;
+    }
     let kept = findings.into_iter().enumerate().filter(|(at, _)| !dropped.contains(at));
     kept.map(|(_, finding)| finding.problem).collect()
+}
+
+/// Evidence from another service that is added to a problem's message, and the next step that follows from both.
+struct Note {
+    message: String,
+    next_step: String,
 }
 
 /// The findings that `start` leads to, with the number of steps.
@@ -98,7 +122,7 @@ struct CallGraph<'a> {
     findings: &'a [Finding<'a>],
     /// The positions in `findings` of what harms the traffic to each service.
     problems_of: BTreeMap<&'a ServiceKey, Vec<usize>>,
-    /// The flows to these services, by calling cluster.
+    /// The flows to these services and to those with client errors, by calling cluster.
     flows_from: BTreeMap<&'a ClusterName, Vec<&'a IndexedFlow<'a>>>,
 }
 
@@ -112,7 +136,9 @@ impl<'a> CallGraph<'a> {
                 .services()
                 .for_each(|service| graph.problems_of.entry(service).or_default().push(at));
         }
-        let backends = graph.problems_of.keys().filter_map(|service| index.backends.get(service));
+        let backends = index.backends.values().filter(|backend| {
+            graph.problems_of.contains_key(backend.service) || client_errors(&backend.total.minute) > 0
+        });
         for one in backends.flat_map(|backend| &backend.flows) {
             if let Some(cluster) = one.flow.from_cluster {
                 graph.flows_from.entry(cluster).or_default().push(one);
@@ -136,15 +162,28 @@ impl<'a> CallGraph<'a> {
         };
         for &cluster in &symptom.clusters {
             let flows = self.flows_from.get(cluster).into_iter().flatten();
-            for one in flows.filter(|one| self.is_sent_by(one, symptom.service, cluster)) {
+            let flows = flows.filter(|one| match finding.authorizer {
+                Some(authorizer) => one.flow.edge.backend == *authorizer,
+                None => self.is_sent_by(one, symptom.service, cluster),
+            });
+            for one in flows {
                 let causes = self
                     .candidates(&one.flow.edge.backend)
                     .filter(|(_, cause)| applies_to(cause, one, finding));
-                add(causes.map(|(at, cause)| (at, self.harmed_requests(one, cause, symptom))).collect());
+                let counts = &one.counts.minute;
+                let harmed = |cause: &Finding<'_>| match (finding.authorizer, cause.problem.code) {
+                    (None, _) => self.harmed_requests(one, cause, symptom),
+                    // A client error is an authorizer's decision, and any other error fails the check.
+                    (Some(_), Code::ClientErrors | Code::HighLatency) => 0,
+                    (Some(_), _) => sum([counts.failures, counts.refused]),
+                };
+                add(causes.map(|(at, cause)| (at, harmed(cause))).collect());
             }
             // One connection can serve any number of requests, so there are no counts to compare.
             let dependencies = self.index.connection_dependencies.get(cluster).copied().into_iter().flatten();
-            for dependency in dependencies.filter(|dependency| dependency.caller == *symptom.service) {
+            for dependency in dependencies
+                .filter(|dependency| finding.authorizer.is_none() && dependency.caller == *symptom.service)
+            {
                 let causes = self.candidates(&dependency.service).filter(|(_, cause)| {
                     dependency.failures > 0 || cause.problem.severity == ProblemSeverity::Error
                 });
@@ -156,6 +195,38 @@ impl<'a> CallGraph<'a> {
                 && count.saturating_mul(MAX_SYMPTOMS_PER_CONTRIBUTION) > symptom.requests
         });
         harmed.into_keys().collect()
+    }
+
+    /// The dependency from which a failing service gets about as many client errors as it has failures. They may be regular
+    /// answers, so the service keeps its problem until the dependency has one.
+    fn rejecting_dependency(&self, finding: &Finding<'_>) -> Option<Note> {
+        let symptom = finding.symptom.as_ref().filter(|_| finding.problem.code == Code::HighErrorRate)?;
+        let mut dependencies: BTreeMap<&ServiceKey, RequestCounts> = BTreeMap::new();
+        for &cluster in &symptom.clusters {
+            let flows = self.flows_from.get(cluster).into_iter().flatten();
+            for one in flows.filter(|one| self.is_sent_by(one, symptom.service, cluster)) {
+                dependencies.entry(&one.flow.edge.backend).or_default().add(&one.counts.minute);
+            }
+        }
+        let similar = symptom.requests.div_ceil(MAX_SYMPTOMS_PER_HARMED_REQUEST).max(1)
+            ..=symptom.requests.saturating_mul(MAX_CLIENT_ERRORS_PER_FAILURE);
+        let (dependency, counts) = dependencies
+            .into_iter()
+            .filter(|(_, counts)| similar.contains(&client_errors(counts)))
+            .min_by_key(|(_, counts)| client_errors(counts).abs_diff(symptom.requests))?;
+        Some(Note {
+            message: format!(
+                "the cause may be its dependency {dependency}, which answered {} of {} requests of {} with {}",
+                client_errors(&counts),
+                counts.requests,
+                symptom.service,
+                describe_statuses(&counts, is_client_error)
+            ),
+            next_step: format!(
+                "run `sealane tap {dependency}` to see what it rejects. If these answers are expected, {}",
+                finding.problem.next_step
+            ),
+        })
     }
 
     fn candidates(&self, service: &ServiceKey) -> impl Iterator<Item = (usize, &Finding<'a>)> {

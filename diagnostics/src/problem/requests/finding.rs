@@ -61,11 +61,13 @@ pub(super) struct Finding<'a> {
     /// The number of failed requests that it accounts for.
     pub(super) failures: u64,
     pub(super) is_ongoing: bool,
+    /// The external authorizer that refused or failed the requests. No other dependency can be their cause.
+    pub(super) authorizer: Option<&'a ServiceKey>,
 }
 
 impl From<Problem> for Finding<'_> {
     fn from(problem: Problem) -> Self {
-        Finding { problem, symptom: None, failures: 0, is_ongoing: true }
+        Finding { problem, symptom: None, failures: 0, is_ongoing: true, authorizer: None }
     }
 }
 
@@ -96,17 +98,22 @@ impl Finding<'_> {
             Code::HighLatency | Code::RequestTimeout => {
                 self.symptom.is_none() && known.code == Code::FaultInjected
             }
+            // An authorizer refuses no connections.
+            Code::CallerNotAllowed if self.authorizer.is_some() => false,
             code => code == known.code,
         };
         is_same_cause && own.services().any(|service| known.subject.service() == Some(service))
     }
 
     /// Takes over the impact of another finding with the same cause.
-    pub(super) fn absorb(&mut self, other: Finding<'_>) {
+    pub(super) fn absorb(&mut self, other: Self) {
         let own = &mut self.problem;
         own.severity = own.severity.max(other.problem.severity);
         own.affected_services.extend(other.problem.services().cloned());
         own.affects = join_nonempty([other.problem.affects, std::mem::take(&mut own.affects)]);
+        if other.authorizer.is_some() {
+            (self.authorizer, self.symptom) = (other.authorizer, other.symptom);
+        }
         self.failures = self.failures.saturating_add(other.failures);
     }
 }

@@ -3,8 +3,8 @@
 use crate::problem::context::DiagnosisContext;
 use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::requests::{
-    Ejection, ProxyErrorCause, ProxyErrorCount, RequestCounts, RequestEdge, RequestFlow, RequestSummary,
-    flows,
+    Ejection, ProxyErrorCause, ProxyErrorCount, ReportedDenial, RequestCounts, RequestEdge, RequestFlow,
+    RequestSummary, flows,
 };
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -158,7 +158,12 @@ impl<'a> RequestIndex<'a> {
         }
         for error in &summary.proxy_errors {
             let is_ongoing = !recent.is_reported
-                || recent.errors.contains(&(&error.edge, error.cause, error.object.as_str()));
+                || recent.errors.contains(&(
+                    &error.edge,
+                    error.cause,
+                    error.object.as_str(),
+                    error.denial.as_ref(),
+                ));
             self.backend(&error.edge.backend).errors.push(IndexedError { reporter, error, is_ongoing });
         }
         for ejection in &summary.ejections {
@@ -191,7 +196,7 @@ struct RecentLookup<'a> {
     covered: BTreeSet<&'a ServiceKey>,
     edges: BTreeMap<&'a RequestEdge, &'a RequestCounts>,
     pods: BTreeMap<(&'a ServiceKey, &'a str), &'a RequestCounts>,
-    errors: BTreeSet<(&'a RequestEdge, ProxyErrorCause, &'a str)>,
+    errors: BTreeSet<(&'a RequestEdge, ProxyErrorCause, &'a str, Option<&'a ReportedDenial>)>,
 }
 
 impl<'a> RecentLookup<'a> {
@@ -205,7 +210,7 @@ impl<'a> RecentLookup<'a> {
             errors: recent
                 .proxy_errors
                 .iter()
-                .map(|one| (&one.edge, one.cause, one.object.as_str()))
+                .map(|one| (&one.edge, one.cause, one.object.as_str(), one.denial.as_ref()))
                 .collect(),
         }
     }

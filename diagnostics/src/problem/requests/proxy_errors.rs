@@ -1,17 +1,20 @@
 //! Requests that a proxy answered itself because of a route or a policy. Each cause and object gives one problem.
 
+mod access;
+mod describe;
+
 use super::finding::{
-    ERROR_PERCENT, Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, WARNING_PERCENT, describe_caller,
-    describe_latency, error_rate_severity, outlier_severity, percent, unanimous,
+    ERROR_PERCENT, Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, WARNING_PERCENT, error_rate_severity,
+    outlier_severity, percent, unanimous,
 };
 use super::index::{BackendRequests, IndexedError, sum};
 use crate::problem::calls::FailureIndex;
 use crate::problem::context::DiagnosisContext;
-use crate::problem::formatting::{list, pluralize, quote_untrusted};
+use crate::problem::formatting::pluralize;
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
+use access::AccessReason;
 use sealane_core::diagnostics::requests::{ProxyErrorCause, ProxyErrorCount};
 use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
-use sealane_core::name::ClusterName;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +68,10 @@ pub(super) fn find<'a>(
     }
     let mut groups: BTreeMap<_, Vec<&IndexedError<'a>>> = BTreeMap::new();
     for one in backend.errors.iter().filter(|one| denying.is_empty() || !is_relayed_denial(one.error)) {
-        groups.entry((one.error.cause, &one.error.object)).or_default().push(one);
+        groups
+            .entry((one.error.cause, &one.error.object, AccessReason::of(one.error)))
+            .or_default()
+            .push(one);
     }
     let finding = |mut errors: Vec<&IndexedError<'a>>| {
         errors.sort_by_key(|one| Reverse((one.is_ongoing, one.error.count)));
@@ -80,7 +86,17 @@ pub(super) fn find<'a>(
     groups.into_values().filter_map(finding).collect()
 }
 
-/// The errors of one backend with the same cause and object.
+/// An authorizer refuses a request with a client error. Removes the problem about those, if the protected service has one.
+pub(super) fn remove_authorizer_refusals(findings: &mut Vec<Finding<'_>>) {
+    let refusals = findings.iter().filter(|one| one.problem.code == Code::CallerNotAllowed);
+    let authorizers: BTreeSet<_> = refusals.filter_map(|one| one.authorizer).collect();
+    findings.retain(|one| {
+        one.problem.code != Code::ClientErrors
+            || one.symptom.as_ref().is_none_or(|symptom| !authorizers.contains(symptom.service))
+    });
+}
+
+/// The errors of one backend with the same cause, object and access reason.
 struct ErrorGroup<'a, 'b> {
     backend: &'b BackendRequests<'a>,
     errors: &'b [&'b IndexedError<'a>],
@@ -110,18 +126,31 @@ impl<'a> ErrorGroup<'a, '_> {
             message: self.message(context, cluster),
             next_step: self.next_step(),
         };
-        // A request that expired in its caller's proxy says nothing about the application.
-        let was_sent = self.errors.iter().any(|one| one.called_cluster().is_some());
-        let is_slow = code == Code::CircuitBreakerOpen || (code == Code::RequestTimeout && was_sent);
-        let symptom = is_slow.then(|| Symptom {
+        let authorizer = self.access_reason().and_then(AccessReason::authorizer);
+        let kind = match code {
+            Code::CircuitBreakerOpen => Some(SymptomKind::Slow),
+            Code::RequestTimeout if self.was_sent() => Some(SymptomKind::Slow),
+            Code::AccessCheckUnavailable if authorizer.is_some() => Some(SymptomKind::Failing),
+            _ => None,
+        };
+        let symptom = kind.map(|kind| Symptom {
             service,
             clusters: cluster
                 .map_or_else(|| self.backend.clusters.keys().copied().collect(), |one| [one].into()),
-            kind: SymptomKind::Slow,
+            kind,
             requests: count,
         });
         let failures = if self.refusal_warning_percent().is_some() { 0 } else { count };
-        Some(Finding { symptom, failures, ..Finding::counted(problem, self.example.is_ongoing) })
+        Some(Finding { symptom, failures, authorizer, ..Finding::counted(problem, self.example.is_ongoing) })
+    }
+
+    fn access_reason(&self) -> Option<AccessReason<'a>> {
+        AccessReason::of(self.example.error)
+    }
+
+    /// Whether an endpoint was being tried. A request that expired in its caller's proxy says nothing about the application.
+    fn was_sent(&self) -> bool {
+        self.errors.iter().any(|one| one.called_cluster().is_some())
     }
 
     /// Whether the count is of connections that carried no counted request.
@@ -165,93 +194,5 @@ impl<'a> ErrorGroup<'a, '_> {
         let is_notable =
             self.example.error.cause == ProxyErrorCause::Denied || (is_frequent && percent(count, all) > 0);
         severity.or(is_notable.then_some(ProblemSeverity::Notice))
-    }
-
-    /// Names the requests and their callers, such as `POST /api/items of shop/client in east`.
-    fn requests(&self) -> String {
-        let unnamed = if self.counts_connections() { "connections" } else { "requests" };
-        let mut callers: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-        for one in self.errors.iter().filter(|one| one.is_ongoing == self.example.is_ongoing) {
-            let request = if one.error.request.is_empty() { unnamed } else { &one.error.request };
-            callers.entry(request).or_default().insert(describe_caller(one.error.edge.ends(one.reporter)[0]));
-        }
-        list(
-            callers
-                .into_iter()
-                .map(|(request, callers)| format!("{} of {}", quote_untrusted(request), list(callers))),
-        )
-    }
-
-    fn message(&self, context: &DiagnosisContext<'_>, cluster: Option<&ClusterName>) -> String {
-        let (error, service, requests) = (self.example.error, self.backend.service, self.requests());
-        let object =
-            if error.object.is_empty() { "the mesh".to_owned() } else { quote_untrusted(&error.object) };
-        let what = match error.cause {
-            ProxyErrorCause::NoRoute => {
-                return format!("no rule of the routes of {service} matches {requests}");
-            }
-            ProxyErrorCause::Denied => format!("{object} denies {requests}"),
-            ProxyErrorCause::Unauthenticated => format!("{object} finds no valid token in {requests}"),
-            ProxyErrorCause::AuthorizationUnavailable => format!("{object} cannot check {requests}"),
-            ProxyErrorCause::RateLimited => format!("the rate limit of {object} refuses {requests}"),
-            ProxyErrorCause::Timeout => {
-                let there = cluster.map(|cluster| format!(" in {cluster}")).unwrap_or_default();
-                let usual =
-                    context.facts.traffic_history.baseline(service, cluster).and_then(|usual| usual.latency);
-                let usual = usual.map(|usual| {
-                    format!(", whose p50 in the last hour was {},", describe_latency(usual.p50_us))
-                });
-                format!(
-                    "{service}{there}{} does not answer {requests} within the timeout of {object}",
-                    usual.unwrap_or_default()
-                )
-            }
-            ProxyErrorCause::RedirectLoop => format!("{object} redirects {requests} in a loop"),
-            _ => format!("{object} rejects {requests}"),
-        };
-        if error.message.is_empty() { what } else { format!("{what}: {}", quote_untrusted(&error.message)) }
-    }
-
-    fn next_step(&self) -> String {
-        let error = self.example.error;
-        let service = &error.edge.service;
-        match error.cause {
-            ProxyErrorCause::Denied => {
-                format!(
-                    "if these requests should pass, change the policy. `sealane policies {}` shows its rules",
-                    error.edge.backend
-                )
-            }
-            ProxyErrorCause::Unauthenticated => {
-                "compare the callers' tokens with the issuer and the audiences that `sealane policies` shows"
-                    .to_owned()
-            }
-            ProxyErrorCause::AuthorizationUnavailable => {
-                "restore the authorizer or the token issuer that `sealane policies` shows for this policy"
-                    .to_owned()
-            }
-            ProxyErrorCause::NoRoute => {
-                "add a rule for these requests, or one without matches. `sealane routes` lists the routes"
-                    .to_owned()
-            }
-            ProxyErrorCause::RedirectLoop => {
-                "change the rule's `RequestRedirect`, or narrow its matches".to_owned()
-            }
-            ProxyErrorCause::InvalidRoute => {
-                "correct the route. `sealane routes` shows its conditions".to_owned()
-            }
-            ProxyErrorCause::Timeout => format!(
-                "if the service has become slower, `sealane stat {service} --by pod` shows where. Otherwise raise the timeout"
-            ),
-            ProxyErrorCause::RateLimited => {
-                "if this load is expected, raise the policy's `rateLimit`".to_owned()
-            }
-            ProxyErrorCause::Limit => format!(
-                "run `sealane stat {service}` to see whether the service has become slower. Otherwise raise the policy's `circuitBreaker`"
-            ),
-            ProxyErrorCause::Injected => "remove the fault from the policy when the test is over".to_owned(),
-            _ => "correct the client. If it does not speak HTTP, set the port's `appProtocol` to `tcp`"
-                .to_owned(),
-        }
     }
 }

@@ -70,6 +70,10 @@ fn finding<'a>(backend: &BackendRequests<'a>, failing: &[&IndexedFlow<'a>]) -> O
     });
     let error = errors.max_by_key(|error| error.count).filter(|error| error.count >= failures / 4);
     let phrase = |prefix: &str, text: String| if text.is_empty() { text } else { format!("{prefix}{text}") };
+    let protocol = match error.map(|error| error.cause) {
+        Some(ProxyErrorCause::BadResponse) => ". Check that the application speaks the port's `appProtocol`",
+        _ => "",
+    };
     let problem = Problem {
         code: Code::HighErrorRate,
         severity,
@@ -82,10 +86,13 @@ fn finding<'a>(backend: &BackendRequests<'a>, failing: &[&IndexedFlow<'a>]) -> O
             percent(failures, requests).max(1),
             phrase(" in ", list(&clusters)),
             phrase(" with ", describe_statuses(counts, |status| status.outcome == RequestOutcome::Failure)),
-            phrase(": ", error.map(|error| quote_untrusted(&error.message)).unwrap_or_default()),
+            phrase(
+                "; a proxy reports: ",
+                error.map(|error| quote_untrusted(&error.message)).unwrap_or_default()
+            ),
         ),
         next_step: format!(
-            "run `sealane stat {service} --by route`, and `sealane tap {service} --failures` for the reasons"
+            "run `sealane stat {service} --by route`, and `sealane tap {service} --failures` for the reasons{protocol}"
         ),
     };
     let symptom = error.is_none().then_some(Symptom {
