@@ -5,6 +5,7 @@ use crate::telemetry::requests::RetryResult;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sealane_balance::retry::{RetryDenial, RetryLimits, RetryRules, RetrySchedule};
+use sealane_core::diagnostics::requests::ProxyErrorCause;
 use sealane_http::{ProxyError, ProxyErrorKind, RetryCause};
 use sealane_route::duration::RouteDuration;
 use sealane_route::kind::ObjectKind;
@@ -21,6 +22,25 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 /// Completes when the next attempt may begin. The first one brings the circuit breaker's permit.
 type Wait = BoxFuture<'static, Result<Option<OwnedSemaphorePermit>, ProxyError>>;
 
+/// How long a request has waited for its attempts to begin.
+#[derive(Default, Clone, Copy)]
+struct WaitTimes {
+    injected_delay: Duration,
+    /// The injected delay and the queue.
+    before_first: Duration,
+    /// `None` before the first retry.
+    backoff: Option<Duration>,
+    waiting_since: Option<Instant>,
+}
+
+impl WaitTimes {
+    fn stop(&mut self) {
+        if let Some(since) = self.waiting_since.take() {
+            *self.backoff.as_mut().unwrap_or(&mut self.before_first) += since.elapsed();
+        }
+    }
+}
+
 pub(super) struct RequestPolicy {
     routing: Arc<PortRouting>,
     retry: Option<Retry>,
@@ -31,6 +51,7 @@ pub(super) struct RequestPolicy {
     /// Expires at the earlier of both timeouts.
     timer: Option<Pin<Box<Sleep>>>,
     wait: Option<Wait>,
+    wait_times: WaitTimes,
     permit: Option<OwnedSemaphorePermit>,
     has_client_closed: bool,
 }
@@ -46,6 +67,7 @@ impl RequestPolicy {
         if !has_timeout && retry.is_none() && routing.request_policy().is_none() {
             return None;
         }
+        let delay = injected_delay(routing, rule.and_then(|rule| rule.name.as_deref()));
         let mut policy = Box::new(RequestPolicy {
             routing: Arc::clone(routing),
             retry,
@@ -53,7 +75,8 @@ impl RequestPolicy {
             request_timeout: request_timeout.map(|timeout| (timeout, Instant::now() + timeout)),
             attempt_timeout,
             timer: None,
-            wait: first_wait(routing, rule.and_then(|rule| rule.name.as_deref())),
+            wait: first_wait(routing, delay),
+            wait_times: WaitTimes { injected_delay: delay.unwrap_or_default(), ..WaitTimes::default() },
             permit: None,
             has_client_closed: false,
         });
@@ -86,7 +109,11 @@ impl RequestPolicy {
     /// Ready when the next attempt may begin. Its timeout starts then.
     pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
         if let Some(wait) = &mut self.wait {
-            let result = ready!(wait.poll_unpin(cx));
+            let Poll::Ready(result) = wait.poll_unpin(cx) else {
+                self.wait_times.waiting_since.get_or_insert_with(Instant::now);
+                return Poll::Pending;
+            };
+            self.wait_times.stop();
             self.wait = None;
             self.permit = result?.or(self.permit.take()).filter(|_| !self.has_client_closed);
         }
@@ -109,6 +136,25 @@ impl RequestPolicy {
     /// so the request itself goes on.
     pub(super) fn on_client_closed(&mut self) {
         (self.permit, self.has_client_closed) = (None, true);
+    }
+
+    /// What the request has waited for longer than `minimum`, if anything.
+    pub(super) fn wait_longer_than(&self, minimum: Duration) -> Option<ProxyErrorCause> {
+        let mut times = self.wait_times;
+        times.stop();
+        let waits = [
+            (ProxyErrorCause::InjectedDelay, times.before_first.min(times.injected_delay)),
+            (ProxyErrorCause::Queued, times.before_first.saturating_sub(times.injected_delay)),
+            (ProxyErrorCause::RetryBackoff, times.backoff.unwrap_or_default()),
+        ];
+        waits.into_iter().find(|(_, time)| *time > minimum).map(|(cause, _)| cause)
+    }
+
+    /// The TrafficPolicy that configures a wait; `None` if the route does.
+    pub(super) fn policy_of(&self, wait: ProxyErrorCause) -> Option<String> {
+        let is_of_route = wait == ProxyErrorCause::RetryBackoff && self.retry.is_some();
+        let policy = self.routing.service.policy.as_ref().filter(|_| !is_of_route)?;
+        Some(format!("{} {}", ObjectKind::TrafficPolicy.as_str(), policy.name))
     }
 
     /// Whether the rule turns retries off.
@@ -137,6 +183,7 @@ impl RequestPolicy {
             Err(RetryDenial::NoAttemptsLeft | RetryDenial::Pushback | RetryDenial::Deadline) => return None,
         };
         self.set_timer(None);
+        self.wait_times.backoff.get_or_insert_default();
         self.wait = Some(sleep(backoff).map(|()| Ok(None)).boxed());
         Some(RetryResult::Retried)
     }
@@ -146,11 +193,15 @@ fn retry_policy(routing: &PortRouting) -> Option<&RetryPolicy> {
     routing.request_policy()?.spec.retries.as_ref()
 }
 
-/// The injected delay, and then the circuit breaker's queue.
-fn first_wait(routing: &Arc<PortRouting>, rule: Option<&str>) -> Option<Wait> {
+fn injected_delay(routing: &PortRouting, rule: Option<&str>) -> Option<Duration> {
     let delay = routing.request_policy()?.spec.faults_for(rule).and_then(|faults| faults.delay.as_ref());
     let delay = delay.filter(|delay| rand::random_range(0..100) < delay.percent);
-    let delay = delay.and_then(|delay| delay.duration.non_zero());
+    delay?.duration.non_zero()
+}
+
+/// The injected delay, and then the circuit breaker's queue.
+fn first_wait(routing: &Arc<PortRouting>, delay: Option<Duration>) -> Option<Wait> {
+    routing.request_policy()?;
     if delay.is_none() && routing.service.circuit_breaker.is_none() {
         return None;
     }

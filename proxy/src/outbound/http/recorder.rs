@@ -10,17 +10,22 @@ use crate::telemetry::requests::{EdgeRef, PodAttempt, RequestSample, RequestStat
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_balance::outcome::{AttemptRecord, Outcome};
 use sealane_core::diagnostics::requests::MIRROR_ROUTE;
+use sealane_core::diagnostics::requests::ProxyErrorCause;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::{AttemptFailure, ProxyError, ProxyErrorKind, RequestEvent};
 use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+/// A shorter wait in the proxy is not reported.
+const MIN_REPORTED_WAIT: Duration = Duration::from_millis(100);
 
 pub(super) struct OutboundRecorder {
     began: Instant,
     /// The port's rules, and the position of the one that matched.
     pub(super) rule: Option<(Arc<RouteMatcher>, usize)>,
     pub(super) is_mirror: bool,
+    /// Whether the rule redirects the request to its own URL.
+    pub(super) is_redirect_loop: bool,
     /// The target of the last attempt, in the port's balancer.
     target: Option<usize>,
     /// The status of the last attempt, from its end until it is known that another follows.
@@ -62,6 +67,7 @@ impl OutboundRecorder {
             began: Instant::now(),
             rule: None,
             is_mirror: false,
+            is_redirect_loop: false,
             target: None,
             ended: None,
             retries: 0,
@@ -204,6 +210,22 @@ impl OutboundRecorder {
         }
     }
 
+    /// Reports a route or a policy that harmed the request without an error: by a redirect loop, or by most of its latency.
+    fn record_cause(&self, client: &HttpClient<'_>, selector: &ServiceSelector<'_>, latency: Duration) {
+        let policy = selector.policy.as_deref();
+        let wait = policy.and_then(|policy| policy.wait_longer_than(MIN_REPORTED_WAIT.max(latency / 2)));
+        let Some(cause) = wait.or(self.is_redirect_loop.then_some(ProxyErrorCause::RedirectLoop)) else {
+            return;
+        };
+        let edge = client.metrics.edge(self.labels(client, selector));
+        let object = policy.and_then(|policy| policy.policy_of(cause)).or_else(|| {
+            self.rule
+                .as_ref()
+                .map(|(matcher, _)| format!("{} {}", matcher.routes().kind.as_str(), edge.route))
+        });
+        client.context.metrics.requests.proxy_errors.record_cause(edge, cause, &object.unwrap_or_default());
+    }
+
     /// Counts the request with the outcome of its last attempt.
     pub(super) fn end(
         &mut self,
@@ -220,6 +242,7 @@ impl OutboundRecorder {
         if sinks.counts_requests() {
             let labels = self.labels(client, selector);
             client.metrics.record(&mut None, || labels, &sample, self.pod_attempt(selector, sample));
+            self.record_cause(client, selector, self.time_to_head.unwrap_or(sample.duration));
         }
         if let Some(mut detail) = self.detail.take() {
             let RequestSample { status, duration, .. } = sample;

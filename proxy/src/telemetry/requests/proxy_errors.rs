@@ -72,6 +72,14 @@ impl ProxyErrorTable {
         tally.add(&RequestSummary { proxy_errors: vec![count], ..RequestSummary::default() });
     }
 
+    /// Counts a request that `object` harmed without an error response.
+    pub(crate) fn record_cause(&self, edge: RequestEdge, cause: ProxyErrorCause, object: &str) {
+        let (object, message, request) = (truncate_text(object), String::new(), String::new());
+        let proxy_errors =
+            vec![ProxyErrorCount { edge, cause, object, message, request, count: 1, denial: None }];
+        lock(&self.0).tally.add(&RequestSummary { proxy_errors, ..RequestSummary::default() });
+    }
+
     pub(super) fn take_report(&self) -> Vec<ProxyErrorCount> {
         std::mem::take(&mut *lock(&self.0)).tally.into_summary(0).proxy_errors
     }

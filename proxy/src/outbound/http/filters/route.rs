@@ -15,7 +15,7 @@ use sealane_http::{
     FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse, ProxyError,
     ProxyErrorKind, RequestFilter, RequestPlan,
 };
-use sealane_route::filter::{CorsDecision, Filters, HeaderModifier};
+use sealane_route::filter::{CorsDecision, Filters, HeaderModifier, Redirect};
 use sealane_route::kind::ObjectKind;
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
@@ -42,6 +42,7 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
         let decision = decide(&snapshot, client, routing, context.request, plan, selector.pinning_hash);
         *context.plan = decision.plan;
         recorder.rule = decision.rule.and_then(|at| Some((routing.matcher.clone()?, at)));
+        recorder.is_redirect_loop = decision.is_redirect_loop;
         selector.policy = decision.policy;
         selector.set_backend(decision.backend, decision.affinity);
         if let Some(response) = decision.response {
@@ -61,6 +62,8 @@ struct RouteDecision {
     plan: LazyPlan,
     /// The proxy's own response; `None` if the request is forwarded.
     response: Option<LocalResponse>,
+    /// Whether that response redirects the client to the same request.
+    is_redirect_loop: bool,
     /// The position of the rule that matched.
     rule: Option<usize>,
     /// The rule's backend; `None` if the request goes to the service that was dialled.
@@ -201,6 +204,12 @@ impl RouteDecision {
         if let Some(redirect) = &filters.redirect {
             let status = redirect.status_code.and_then(|code| StatusCode::from_u16(code).ok());
             let location = redirect.location(&matched.path, request, routing.port);
+            // Clients follow the other statuses with GET, which may match another rule.
+            let keeps_method = request.method() == b"GET" || matches!(redirect.status_code, Some(307 | 308));
+            let unchanged =
+                Redirect { scheme: None, hostname: None, port: None, path: None, status_code: None };
+            self.is_redirect_loop =
+                keeps_method && location == unchanged.location(&matched.path, request, routing.port);
             self.plan().response_edits.push(HeaderEdit::set("Location", location));
             self.response = Some(LocalResponse::Empty(status.unwrap_or(StatusCode::FOUND)));
         }

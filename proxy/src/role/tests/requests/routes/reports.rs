@@ -180,6 +180,12 @@ async fn errors_of_the_caller_name_their_object_and_backend() {
             ["timeout", "HTTPRoute shop/test", ""],
         ),
         (
+            http_route("{filters: [{type: RequestRedirect, requestRedirect: {}}]}"),
+            (302, "success"),
+            "shop/cart",
+            ["redirect_loop", "HTTPRoute shop/test", ""],
+        ),
+        (
             policy("faults: {abort: {percent: 100, status: 503}}"),
             (503, "failure"),
             "shop/cart",
@@ -193,6 +199,24 @@ async fn errors_of_the_caller_name_their_object_and_backend() {
         assert_eq!(errors(&report)[0][..3], error);
         assert_eq!(report.edges[0].0.backend.to_string(), backend);
         assert_eq!(report.proxy_errors[0].edge, report.edges[0].0);
+    }
+}
+
+#[tokio::test]
+async fn wait_in_the_caller_names_its_policy() {
+    for (spec, cause) in [
+        ("faults: {rules: [test], delay: {percent: 100, duration: 1h}}", "injected_delay"),
+        ("circuitBreaker: {maxRequests: 1, maxPending: 1}", "queued"),
+    ] {
+        let (mut mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+        let route = http_route(
+            "{name: test, matches: [{method: DELETE}], timeouts: {request: 500ms}, backendRefs: [CART]}, {backendRefs: [CART]}",
+        );
+        mesh.set_routing(&[policy(spec), route], &[]);
+        let _in_flight = (mesh.send(GET).await, app.expect(GET).await);
+        assert_eq!(mesh.connect().await.call(&GET.replace("GET", "DELETE")).await, "504");
+        let report = report(&mesh.chain.client, 1).await;
+        assert_eq!(errors(&report)[1], [cause, "TrafficPolicy shop/test", "", ""]);
     }
 }
 
