@@ -7,10 +7,12 @@
 mod anomalies;
 mod baseline;
 mod chains;
+mod delays;
 mod finding;
 mod index;
 mod pods;
 mod proxy_errors;
+mod response_class;
 mod routing;
 mod unattributed;
 
@@ -38,9 +40,11 @@ impl<'a> RequestDiagnosis<'a> {
         let mut findings = Vec::new();
 
         for backend in index.backends.values() {
-            findings.extend(proxy_errors::find(context, backend, calls));
-            findings.extend(pods::find(context, backend, calls));
-            findings.extend(anomalies::find(context, backend));
+            let mut own = proxy_errors::find(context, backend, calls);
+            own.extend(pods::find(context, backend, calls));
+            own.extend(anomalies::find(context, backend));
+            delays::attribute(backend, &mut own);
+            findings.extend(own);
         }
         RequestDiagnosis { index, findings }
     }

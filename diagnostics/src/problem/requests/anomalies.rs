@@ -1,15 +1,14 @@
-//! Requests that do not fail, but differ from the last hour: they are slow, get no response, or get many client errors.
+//! Requests that do not fail, but differ from the last hour: they are slow, or a [`ResponseClass`] has risen.
 //!
 //! Invariant: each of these is normal for some service, so none is an error, and none is reported without a baseline.
 
-use super::baseline::{
-    Baseline, NEARLY_ALL_PERCENT, client_errors, is_client_error, is_not_found, is_silent, unanswered,
-};
+use super::baseline::{Baseline, NEARLY_ALL_PERCENT};
 use super::finding::{
     Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, describe_latency, describe_statuses,
     error_rate_severity, percent,
 };
 use super::index::{BackendRequests, ClusterRequests, IndexedPod, WindowedCounts, sum};
+use super::response_class::ResponseClass;
 use crate::problem::context::DiagnosisContext;
 use crate::problem::formatting::{list, pluralize, quote_untrusted};
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
@@ -33,9 +32,12 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests
         let comparison = Comparison { service, cluster, requests, usual };
         findings.extend(
             comparison
-                .silence()
+                .hang(ResponseClass::Unanswered)
+                .or_else(|| comparison.hang(ResponseClass::Incomplete))
                 .or_else(|| comparison.slowdown())
-                .or_else(|| comparison.rejections(backend))
+                .or_else(|| comparison.rejections(ResponseClass::ClientError, backend))
+                .or_else(|| comparison.rejections(ResponseClass::Redirect, backend))
+                .or_else(|| comparison.rejections(ResponseClass::NotFound, backend))
                 .or_else(|| comparison.slow_tail()),
         );
     }
@@ -55,6 +57,14 @@ fn describe_pods(pods: &[&IndexedPod<'_>]) -> String {
     if names.is_empty() { names } else { format!(" at {names}") }
 }
 
+/// A phrase such as `30% of its requests`.
+fn describe_share(class: ResponseClass, counts: &RequestCounts) -> String {
+    match percent(class.count(counts), counts.requests) {
+        NEARLY_ALL_PERCENT.. => "nearly all requests".to_owned(),
+        share => format!("{share}% of its requests"),
+    }
+}
+
 /// A backend in one cluster, now and in the last hour.
 struct Comparison<'a, 'b> {
     service: &'a ServiceKey,
@@ -72,49 +82,67 @@ impl<'a> Comparison<'a, '_> {
         Symptom { service: self.service, clusters: [self.cluster].into(), kind, requests }
     }
 
-    fn silence(&self) -> Option<Finding<'a>> {
-        let Comparison { service, cluster, requests, .. } = self;
-        let is_mute = |counts: &WindowedCounts| {
-            is_silent(&counts.recent) || (counts.recent.finished() == 0 && is_silent(&counts.minute))
-        };
+    /// The pods that answer nothing.
+    fn silent_pods(&self, class: ResponseClass) -> Vec<&IndexedPod<'a>> {
         // Callers avoid a hung pod, so it gets few requests. If another pod answers all of its own, they are no long polls.
-        let has_healthy_pod = requests
+        let mut minutes = self.requests.pods.iter().map(|pod| &pod.counts.minute);
+        let has_healthy_pod = self.usual.is_unusual(class, NEARLY_ALL_PERCENT)
+            && minutes.any(|counts| counts.successes() >= MIN_FAILED_REQUESTS && class.count(counts) == 0);
+        let is_outlier =
+            |counts: &RequestCounts| has_healthy_pod && counts.finished() == 0 && class.count(counts) > 1;
+        self.requests
             .pods
             .iter()
-            .map(|pod| &pod.counts.minute)
-            .any(|counts| counts.successes() >= MIN_FAILED_REQUESTS && unanswered(counts) == 0);
-        let is_outlier = |counts: &WindowedCounts| {
-            has_healthy_pod && counts.minute.finished() == 0 && unanswered(&counts.minute) > 1
-        };
-        let pods: Vec<_> =
-            requests.pods.iter().filter(|pod| is_mute(&pod.counts) || is_outlier(&pod.counts)).collect();
-        let seen = &requests.at_callers;
-        if !self.usual.answers || (!is_mute(seen) && pods.is_empty()) {
-            return None;
+            .filter(|pod| self.is_silent(class, &pod.counts) || is_outlier(&pod.counts.minute))
+            .collect()
+    }
+
+    fn is_silent(&self, class: ResponseClass, counts: &WindowedCounts) -> bool {
+        self.usual.dominates(class, &counts.recent)
+            || (counts.recent.finished() == 0 && self.usual.dominates(class, &counts.minute))
+    }
+
+    fn hang(&self, class: ResponseClass) -> Option<Finding<'a>> {
+        let Comparison { service, cluster, requests, usual } = self;
+        let (seen, mut pods) = (&requests.at_callers, self.silent_pods(class));
+        let is_total = self.is_silent(class, seen) || !pods.is_empty();
+        if !is_total {
+            if !usual.deviates(class, &seen.minute) {
+                return None;
+            }
+            pods.extend(requests.pods.iter().filter(|pod| usual.has_risen(class, &pod.counts.minute)));
         }
-        let count = unanswered(&seen.minute).max(unanswered(&requests.at_pods.minute));
+        let count = class.count(&seen.minute).max(class.count(&requests.at_pods.minute));
+        let share =
+            if is_total { String::new() } else { format!(" {}", describe_share(class, &seen.minute)) };
+        let (verb, when, harmless) = match class {
+            ResponseClass::Unanswered => ("answer", "without a response", "long polls"),
+            _ => ("finish answering", "during the response's body", "streams"),
+        };
         let at = describe_pods(&pods);
-        let usual = self
-            .usual
-            .latency
-            .map(|usual| format!(" of {}", describe_latency(usual.p50_us)))
-            .unwrap_or_default();
+        let latency =
+            usual.latency.map(|usual| format!(" ({})", describe_latency(usual.p50_us))).unwrap_or_default();
+        let suspect = if pods.is_empty() {
+            "the network, the sidecars and the application"
+        } else {
+            "the application's load and log"
+        };
         let problem = Problem {
             code: Code::ApplicationHangs,
             severity: ProblemSeverity::Warning,
             subject: self.subject(),
             since: None,
-            affects: format!("callers gave up on {} without a response", pluralize(count, "request")),
+            affects: format!("callers gave up on {} {when}", pluralize(count, "request")),
             affected_services: BTreeSet::new(),
             message: format!(
-                "{service} in {cluster} does not answer{at} before its callers give up, although it did in the last hour. That it hangs is a guess: a shorter timeout in the callers, or cancelled long polls, look the same"
+                "{service} in {cluster} does not {verb}{share}{at} before its callers give up, although it did in the last hour. That it hangs is a guess: a shorter timeout in the callers, or cancelled {harmless}, look the same"
             ),
             next_step: format!(
-                "run `sealane tap {service}` to see how long the callers wait. If that is below the usual latency{usual}, raise their timeout. Otherwise check the application's load and log"
+                "run `sealane tap {service}` to see how long the callers wait. If that is below the usual latency{latency}, raise their timeout. Otherwise check {suspect}"
             ),
         };
-        let is_ongoing = unanswered(&seen.recent) > 0
-            || unanswered(&requests.at_pods.recent) > 0
+        let is_ongoing = class.count(&seen.recent) > 0
+            || class.count(&requests.at_pods.recent) > 0
             || !requests.ejections.is_empty();
         Some(Finding {
             symptom: Some(self.symptom(SymptomKind::Slow, count)),
@@ -200,15 +228,14 @@ impl<'a> Comparison<'a, '_> {
         Some(Finding { symptom, ..Finding::counted(problem, true) })
     }
 
-    fn rejections(&self, backend: &BackendRequests<'_>) -> Option<Finding<'a>> {
+    fn rejections(&self, class: ResponseClass, backend: &BackendRequests<'_>) -> Option<Finding<'a>> {
         let Comparison { service, cluster, requests, .. } = self;
         let pods: Vec<_> =
-            requests.pods.iter().filter(|pod| self.usual.is_rejecting(&pod.counts.minute)).collect();
+            requests.pods.iter().filter(|pod| self.usual.dominates(class, &pod.counts.minute)).collect();
         let of_pods = total(&pods);
         let is_at_some_pods = pods.len() < requests.pods.len()
-            && percent(client_errors(&of_pods), client_errors(&requests.at_pods.minute))
-                >= NEARLY_ALL_PERCENT;
-        let (seen, at) = if !is_at_some_pods && self.usual.is_rejecting(&requests.at_callers.minute) {
+            && percent(class.count(&of_pods), class.count(&requests.at_pods.minute)) >= NEARLY_ALL_PERCENT;
+        let (seen, at) = if !is_at_some_pods && self.usual.deviates(class, &requests.at_callers.minute) {
             (&requests.at_callers.minute, String::new())
         } else if pods.is_empty() {
             return None;
@@ -218,7 +245,7 @@ impl<'a> Comparison<'a, '_> {
         let rejected = backend
             .flows
             .iter()
-            .filter(|one| one.flow.to_cluster == Some(self.cluster) && client_errors(&one.counts.minute) > 0);
+            .filter(|one| one.flow.to_cluster == Some(self.cluster) && class.count(&one.counts.minute) > 0);
         let routes: BTreeSet<&str> =
             rejected.map(|one| one.flow.edge.route.as_str()).filter(|route| !route.is_empty()).collect();
         let routes = list(routes.into_iter().map(quote_untrusted));
@@ -227,34 +254,27 @@ impl<'a> Comparison<'a, '_> {
         } else {
             format!("check the filters and backends of the route {routes}, and look for a new version")
         };
-        // Asking for what does not exist is often harmless, unless a route may have changed the path or the backend.
-        let (top, _) = seen
-            .statuses
-            .iter()
-            .filter(|(status, _)| is_client_error(status))
-            .max_by_key(|(_, count)| *count)?;
-        let share = match percent(client_errors(seen), seen.requests) {
-            NEARLY_ALL_PERCENT.. => "nearly all".to_owned(),
-            share => format!("{share}% of its"),
-        };
+        // A crawler's requests can outnumber all others, and harm none.
+        let is_harmless = class != ResponseClass::ClientError
+            && !is_at_some_pods
+            && routes.is_empty()
+            && !self.usual.replaces_regular(class, &requests.at_callers.minute);
+        let share = describe_share(class, seen);
+        let response = if class == ResponseClass::Redirect { "a redirect" } else { "a client error" };
         let problem = Problem {
             code: Code::ClientErrors,
-            severity: if is_not_found(top) && routes.is_empty() {
-                ProblemSeverity::Notice
-            } else {
-                ProblemSeverity::Warning
-            },
+            severity: if is_harmless { ProblemSeverity::Notice } else { ProblemSeverity::Warning },
             subject: self.subject(),
             since: None,
-            affects: format!("{} of {} requests got a client error", client_errors(seen), seen.requests),
+            affects: format!("{} of {} requests got {response}", class.count(seen), seen.requests),
             affected_services: BTreeSet::new(),
             message: format!(
-                "{service} in {cluster} answers {share} requests{at} with {}, which was rare in the last hour",
-                describe_statuses(seen, is_client_error)
+                "{service} in {cluster} answers {share}{at} with {}, which was rare in the last hour",
+                describe_statuses(seen, |status| ResponseClass::of(*status) == Some(class))
             ),
             next_step: format!("if that is unexpected, {advice}. `sealane tap {service}` shows the requests"),
         };
-        let symptom = self.symptom(SymptomKind::Failing, client_errors(seen));
+        let symptom = self.symptom(SymptomKind::Failing, class.count(seen));
         Some(Finding { symptom: Some(symptom), ..Finding::counted(problem, true) })
     }
 }

@@ -1,15 +1,14 @@
 //! What is usual for each service and each of its clusters: the medians of its samples of the last hour. Pure.
 //!
 //! Invariants: a sample that deviates from the baseline is not recorded, so an incident becomes the baseline only when the
-//! samples from before it have expired. The history takes at most 20,000 × 64 × 48 bytes, about 60 MiB.
+//! samples from before it have expired. The history takes at most 20,000 × 64 × 72 bytes, about 90 MiB.
 
 use super::finding::{MIN_FAILED_REQUESTS, WARNING_PERCENT, percent};
 use super::index::{RequestIndex, sum};
+use super::response_class::ResponseClass;
 use crate::problem::DiagnosisInput;
 use crate::problem::context::DiagnosisContext;
-use sealane_core::diagnostics::requests::{
-    EjectedTarget, Ejection, RequestCounts, RequestOutcome, ResponseStatus,
-};
+use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, RequestCounts};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
 use std::collections::BTreeMap;
@@ -20,6 +19,8 @@ const SAMPLE_INTERVAL_MS: u64 = 60_000;
 const FIRST_SAMPLES_INTERVAL_MS: u64 = 12_000;
 /// Latencies and statuses need this many samples. One shows that a service answers.
 const MIN_SAMPLES: usize = 3;
+/// After this many, a sample covers a whole minute of requests.
+const WARM_UP_SAMPLES: usize = 6;
 /// The most series, and the most ejections.
 const MAX_ENTRIES: usize = 20_000;
 /// Fewer requests in a minute say nothing about what is usual.
@@ -32,50 +33,10 @@ const MIN_TAIL_REQUESTS: u64 = 25;
 const TAIL_SLOWDOWN_FACTOR: u64 = 10;
 const MIN_SLOW_TAIL_US: u64 = 1_000_000;
 pub(super) const NEARLY_ALL_PERCENT: u64 = 90;
-const RARE_PERCENT: u64 = 20;
-const FREQUENT_PERCENT: u64 = 2 * RARE_PERCENT;
-/// Fewer client errors in a minute can reach `FREQUENT_PERCENT` by chance.
-const MIN_FREQUENT_ERRORS: u64 = 20;
-const GRPC_DEADLINE_EXCEEDED: u8 = 4;
-const GRPC_NOT_FOUND: u8 = 5;
-
-/// The requests whose clients gave up before any response, or whose gRPC deadline expired.
-pub(super) fn unanswered(counts: &RequestCounts) -> u64 {
-    let expired = counts.statuses.iter().filter(|(status, _)| {
-        status.outcome == RequestOutcome::Cancelled
-            && status.http != 0
-            && status.grpc == Some(GRPC_DEADLINE_EXCEEDED)
-    });
-    sum(expired.map(|(_, count)| *count)).saturating_add(counts.unanswered)
-}
-
-/// Whether nearly no request got a response.
-pub(super) fn is_silent(counts: &RequestCounts) -> bool {
-    unanswered(counts) >= MIN_FAILED_REQUESTS
-        && percent(unanswered(counts), counts.requests) >= NEARLY_ALL_PERCENT
-}
-
-/// Whether the application blamed the request.
-pub(super) fn is_client_error(status: &ResponseStatus) -> bool {
-    status.outcome == RequestOutcome::Success
-        && (status.http >= 400 || status.grpc.is_some_and(|code| code != 0))
-}
-
-pub(super) fn is_not_found(status: &ResponseStatus) -> bool {
-    status.http == 404 || status.grpc == Some(GRPC_NOT_FOUND)
-}
-
-/// Whether many requests got a client error other than "not found", which is often a regular answer.
-fn has_frequent_client_errors(counts: &RequestCounts) -> bool {
-    let statuses =
-        counts.statuses.iter().filter(|(status, _)| is_client_error(status) && !is_not_found(status));
-    let errors = sum(statuses.map(|(_, count)| *count));
-    errors >= MIN_FREQUENT_ERRORS && percent(errors, counts.requests) >= FREQUENT_PERCENT
-}
-
-pub(super) fn client_errors(counts: &RequestCounts) -> u64 {
-    sum(counts.statuses.iter().filter(|(status, _)| is_client_error(status)).map(|(_, count)| *count))
-}
+/// The share of a response class has risen if it is this many times the usual one, plus the class's margin.
+const RISE_FACTOR: u64 = 3;
+const CANCELLED_MARGIN_PERCENT: u64 = 15;
+const STATUS_MARGIN_PERCENT: u64 = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct UsualLatency {
@@ -96,10 +57,23 @@ impl UsualLatency {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Baseline {
     pub(super) latency: Option<UsualLatency>,
-    /// Whether few requests got no response.
-    pub(super) answers: bool,
-    /// Whether few requests got a client error.
-    accepts: bool,
+    /// By [`ResponseClass`]. `None` if the samples are too few.
+    percents: [Option<u8>; ResponseClass::ALL.len()],
+    /// The requests in no class. In a baseline, those of the latest samples, because the load changes within an hour.
+    regular: u64,
+}
+
+fn regular(counts: &RequestCounts) -> u64 {
+    counts.requests.saturating_sub(sum(ResponseClass::ALL.map(|class| class.count(counts))))
+}
+
+fn median_by<T: Ord + Copy>(
+    samples: &[(Millis, Baseline)],
+    value: impl Fn(&Baseline) -> Option<T>,
+) -> Option<T> {
+    let mut values: Vec<T> = samples.iter().filter_map(|(_, sample)| value(sample)).collect();
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
 }
 
 impl Baseline {
@@ -111,25 +85,29 @@ impl Baseline {
         };
         Baseline {
             latency: (sum(counts.latency) >= MIN_SAMPLE_REQUESTS).then_some(latency),
-            answers: percent(unanswered(counts), counts.requests) < RARE_PERCENT,
-            accepts: percent(client_errors(counts), counts.requests) < RARE_PERCENT,
+            percents: ResponseClass::ALL
+                .map(|class| u8::try_from(percent(class.count(counts), counts.requests)).ok()),
+            regular: regular(counts),
         }
     }
 
     fn median(samples: &[(Millis, Baseline)]) -> Option<Self> {
-        let mut latencies: Vec<_> = samples.iter().filter_map(|(_, sample)| sample.latency).collect();
-        latencies.sort_unstable();
-        let p95_us = latencies.iter().map(|latency| latency.p95_us).max().unwrap_or_default();
-        let mostly = |holds: fn(&Baseline) -> bool| {
-            samples.iter().filter(|(_, sample)| holds(sample)).count() * 2 > samples.len()
-        };
-        (!samples.is_empty()).then(|| Baseline {
-            latency: latencies
-                .get(latencies.len() / 2)
-                .map(|median| UsualLatency { p95_us, ..*median })
-                .filter(|_| latencies.len() >= MIN_SAMPLES),
-            answers: mostly(|sample| sample.answers),
-            accepts: samples.len() >= MIN_SAMPLES && mostly(|sample| sample.accepts),
+        let latest = &samples[samples.len().saturating_sub(MIN_SAMPLES)..];
+        let latencies = || samples.iter().filter_map(|(_, sample)| sample.latency);
+        let p95_us = latencies().map(|latency| latency.p95_us).max().unwrap_or_default();
+        Some(Baseline {
+            latency: median_by(samples, |sample| sample.latency)
+                .map(|median| UsualLatency { p95_us, ..median })
+                .filter(|_| latencies().count() >= MIN_SAMPLES),
+            percents: ResponseClass::ALL.map(|class| {
+                let [of_hour, of_latest] =
+                    [samples, latest].map(|some| median_by(some, |one| one.percents[class as usize]));
+                of_hour
+                    .max(of_latest)
+                    .filter(|_| class == ResponseClass::Unanswered || samples.len() >= MIN_SAMPLES)
+            }),
+            regular: median_by(latest, |sample| Some(sample.regular))
+                .map(|count| if latest.len() < MIN_SAMPLES { 0 } else { count })?,
         })
     }
 
@@ -145,20 +123,51 @@ impl Baseline {
             && limit_us.is_some_and(|limit_us| counts.quantile_us(0.9) >= limit_us)
     }
 
-    /// Whether far more requests than usual get a client error.
-    pub(super) fn is_rejecting(&self, counts: &RequestCounts) -> bool {
-        self.accepts
-            && counts.requests >= MIN_SAMPLE_REQUESTS
-            && (percent(client_errors(counts), counts.requests) >= NEARLY_ALL_PERCENT
-                || has_frequent_client_errors(counts))
+    /// The usual share of a class. Without enough samples, any share is usual.
+    pub(super) fn percent(&self, class: ResponseClass) -> u64 {
+        self.percents[class as usize].map_or(100, u64::from)
+    }
+
+    /// Whether a share is far above the usual one.
+    pub(super) fn is_unusual(&self, class: ResponseClass, percent: u64) -> bool {
+        let margin = if class.is_cancelled() { CANCELLED_MARGIN_PERCENT } else { STATUS_MARGIN_PERCENT };
+        percent >= self.percent(class) * RISE_FACTOR + margin
+    }
+
+    pub(super) fn has_risen(&self, class: ResponseClass, counts: &RequestCounts) -> bool {
+        let minimum = if class.is_cancelled() { MIN_FAILED_REQUESTS } else { MIN_SAMPLE_REQUESTS };
+        let count = class.count(counts);
+        count >= minimum && self.is_unusual(class, percent(count, counts.requests))
+    }
+
+    /// Whether a class has risen to nearly all requests. Streams do that whenever their clients restart.
+    pub(super) fn dominates(&self, class: ResponseClass, counts: &RequestCounts) -> bool {
+        class != ResponseClass::Incomplete
+            && self.has_risen(class, counts)
+            && percent(class.count(counts), counts.requests) >= NEARLY_ALL_PERCENT
+    }
+
+    /// Whether regular responses have fallen by at least half of a class's rise. A fault replaces them. New long polls,
+    /// streams and crawlers come in addition to them.
+    pub(super) fn replaces_regular(&self, class: ResponseClass, minute: &RequestCounts) -> bool {
+        let expected = minute.requests.saturating_mul(self.percent(class)) / 100;
+        self.regular.saturating_sub(regular(minute)) >= class.count(minute).saturating_sub(expected) / 2
+    }
+
+    /// Whether the rise of a class in all requests of a minute is worth a report.
+    pub(super) fn deviates(&self, class: ResponseClass, minute: &RequestCounts) -> bool {
+        // Additional requests that are rejected, as with 429, are harmed too.
+        let is_harmful = class == ResponseClass::ClientError || self.replaces_regular(class, minute);
+        self.dominates(class, minute) || (is_harmful && self.has_risen(class, minute))
     }
 
     fn is_anomaly(&self, counts: &RequestCounts) -> bool {
-        self.is_slow(counts)
-            || self.has_slow_tail(counts)
-            || self.is_rejecting(counts)
-            || (self.answers && is_silent(counts))
+        self.is_slow(counts) || self.has_slow_tail(counts) || any_class(|class| self.deviates(class, counts))
     }
+}
+
+fn any_class(holds: impl FnMut(ResponseClass) -> bool) -> bool {
+    ResponseClass::ALL.into_iter().any(holds)
 }
 
 /// A backend in one cluster, or in all.
@@ -190,7 +199,10 @@ impl TrafficHistory {
             for (&cluster, requests) in &backend.clusters {
                 let usual = self.baseline(service, Some(cluster));
                 if usual.is_some_and(|usual| {
-                    requests.pods.iter().any(|pod| usual.is_rejecting(&pod.counts.minute))
+                    requests
+                        .pods
+                        .iter()
+                        .any(|pod| any_class(|class| usual.dominates(class, &pod.counts.minute)))
                 }) {
                     continue;
                 }
@@ -219,14 +231,16 @@ impl TrafficHistory {
             self.series.insert(key.clone(), inherited.cloned().unwrap_or_default());
         }
         let Some(samples) = self.series.get_mut(&key) else { return };
-        let interval =
-            if samples.len() < MIN_SAMPLES { FIRST_SAMPLES_INTERVAL_MS } else { SAMPLE_INTERVAL_MS };
+        let usual = Baseline::median(samples);
+        let has_rise = usual.is_some_and(|usual| any_class(|class| usual.has_risen(class, counts)));
+        let is_warming_up = samples.len() < if has_rise { MIN_SAMPLES } else { WARM_UP_SAMPLES };
+        let interval = if is_warming_up { FIRST_SAMPLES_INTERVAL_MS } else { SAMPLE_INTERVAL_MS };
         // Errors are often faster than real responses, which would look slow after them.
         let is_healthy = percent(counts.failures, counts.requests) < WARNING_PERCENT;
         if samples.last().is_none_or(|(at, _)| now.since(*at) >= interval)
             && counts.requests.saturating_sub(counts.refused) >= MIN_SAMPLE_REQUESTS
             && is_healthy
-            && !Baseline::median(samples).is_some_and(|usual| usual.is_anomaly(counts))
+            && !usual.is_some_and(|usual| usual.is_anomaly(counts))
         {
             samples.push((now, Baseline::of(counts)));
         }

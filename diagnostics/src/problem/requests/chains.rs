@@ -3,9 +3,9 @@
 //! Invariant: a problem is dropped only for one that stays and names its service. Services that fail in a cycle, with no cause
 //! outside it, all keep their problems.
 
-use super::baseline::{client_errors, is_client_error, unanswered};
 use super::finding::{Finding, Symptom, SymptomKind, describe_statuses};
 use super::index::{IndexedFlow, RequestIndex, sum};
+use super::response_class::{ResponseClass, client_errors, is_client_error, unanswered};
 use crate::problem::formatting::list;
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_core::diagnostics::requests::RequestCounts;
@@ -259,10 +259,15 @@ impl<'a> CallGraph<'a> {
         };
         match cause.problem.code {
             Code::CallerNotAllowed | Code::RateLimited | Code::NoRouteMatches => counts.refused,
-            Code::ClientErrors => sum([counts.refused, client_errors(counts)]),
+            Code::ClientErrors => {
+                sum([counts.refused, client_errors(counts), ResponseClass::Redirect.count(counts)])
+            }
+            Code::RouteFailsRequests => sum([counts.failures, ResponseClass::Redirect.count(counts)]),
+            Code::ApplicationHangs => sum([counts.failures, counts.cancelled]),
             Code::HighLatency => sum([unanswered(counts), delayed()]),
-            Code::FaultInjected => sum([counts.failures, counts.refused, unanswered(counts), delayed()]),
-            Code::CircuitBreakerOpen => sum([counts.failures, counts.refused]),
+            Code::FaultInjected | Code::CircuitBreakerOpen => {
+                sum([counts.failures, counts.refused, unanswered(counts), delayed()])
+            }
             _ => sum([counts.failures, unanswered(counts)]),
         }
     }

@@ -3,8 +3,9 @@
 use crate::problem::calls::describe_window;
 use crate::problem::formatting::{join_nonempty, list, quote_untrusted};
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
-use sealane_core::diagnostics::requests::{EdgeEnd, RequestCounts, ResponseStatus};
+use sealane_core::diagnostics::requests::{EdgeEnd, LATENCY_BUCKETS_US, RequestCounts, ResponseStatus};
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::time::humanize_latency;
 use sealane_route::policy::GRPC_CODES;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -141,15 +142,20 @@ pub(super) fn describe_statuses(counts: &RequestCounts, select: impl Fn(&Respons
         (_, Some(code @ 1..)) => format!("gRPC {}", GRPC_CODES.get(usize::from(code)).unwrap_or(&"UNKNOWN")),
         // Proxies count a response that breaks as 502.
         (502, _) => "status 502 or a closed connection".to_owned(),
-        (http @ 400.., _) => format!("status {http}"),
+        (http @ 300.., _) => format!("status {http}"),
         (0, _) => "a closed connection".to_owned(),
         _ => "a broken response".to_owned(),
     }))
 }
 
+/// Names the histogram bucket of a quantile, because nothing more exact is known.
 pub(super) fn describe_latency(us: u64) -> String {
-    match us {
-        1_000_000.. => format!("{:.1} s", us as f64 / 1e6),
-        _ => format!("{} ms", us.div_ceil(1_000)),
+    let (below, above) = LATENCY_BUCKETS_US.split_at(LATENCY_BUCKETS_US.partition_point(|bound| *bound < us));
+    let lower = humanize_latency(below.last().copied().unwrap_or(0));
+    match above {
+        [upper, ..] if below.is_empty() => format!("under {}", humanize_latency(*upper)),
+        [upper, _, ..] => format!("{lower} to {}", humanize_latency(*upper)),
+        // Quantiles beyond the last bound are reported as that bound.
+        _ => format!("over {lower}"),
     }
 }

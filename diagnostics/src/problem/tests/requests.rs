@@ -132,7 +132,51 @@ fn failing_and_slow_applications_are_named() {
         ),
         ("only 401", |f| f.cart(&[answered(50, 401)]), "warning client-errors cart"),
         ("load shedding", |f| f.cart(&[ok(30), answered(30, 429)]).pass(600), "warning client-errors cart"),
-        ("only 404", |f| f.cart(&[answered(50, 404)]), "notice client-errors cart"),
+        ("only 404", |f| f.cart(&[answered(50, 404)]), "warning client-errors cart"),
+    ]);
+}
+
+#[test]
+fn responses_that_replace_the_regular_ones_are_reported() {
+    check(&[
+        (
+            "a fifth hangs",
+            |f| f.cart(&[ok(80), cancelled(20, 0)]).pass(600),
+            "warning application-hangs cart",
+        ),
+        ("body stalls", |f| f.cart(&[cancelled(100, 200)]).pass(600), "warning application-hangs cart"),
+        ("redirects", |f| f.cart(&[answered(100, 301)]), "warning client-errors cart"),
+        ("half 404", |f| f.cart(&[ok(50), answered(50, 404)]), "warning client-errors cart"),
+        (
+            "404 at one pod",
+            |f| f.cart(&[ok(100)]).served("cart", 2, &[answered(20, 404)]),
+            "warning client-errors cart",
+        ),
+        ("crawler", |f| f.cart(&[ok(100), answered(2_000, 404)]), "notice client-errors cart"),
+    ]);
+}
+
+#[test]
+fn the_application_is_not_blamed_for_its_callers_proxy() {
+    check(&[
+        (
+            "queue",
+            |f| f.rejected("client", Queued, 50).served("cart", 1, &[cancelled(50, 0)]),
+            "error circuit-breaker-open cart",
+        ),
+        (
+            "full queue",
+            |f| f.rejected("client", Queued, 50).rejected("client", Limit, 50),
+            "error circuit-breaker-open cart",
+        ),
+        ("delay", |f| f.rejected("client", InjectedDelay, 50), "error fault-injected cart"),
+        ("backoff", |f| f.rejected("client", RetryBackoff, 50), "error high-latency cart"),
+        (
+            "few queued",
+            |f| f.rejected("client", Queued, 10).cart(&[cancelled(90, 0)]),
+            "warning application-hangs cart",
+        ),
+        ("loop", |f| f.rejected("client", RedirectLoop, 9), "error route-fails-requests cart"),
     ]);
 }
 
@@ -140,10 +184,14 @@ fn failing_and_slow_applications_are_named() {
 fn harmless_traffic_is_no_problem() {
     check(&[
         ("idle", |f| f, ""),
-        ("long polls", |f| f.cart(&[ok(30), cancelled(70, 0)]), ""),
+        ("long polls", |f| f.cart(&[ok(95), cancelled(230, 0)]), ""),
         ("only long polls", |f| f.requests("client", "queue", &[cancelled(70, 0)]).pass(120), ""),
-        ("closed streams", |f| f.cart(&[cancelled(70, 200)]), ""),
-        ("404", |f| f.cart(&[ok(30), answered(70, 404)]), ""),
+        ("closed streams", |f| f.cart(&[ok(100), cancelled(2_000, 200)]), ""),
+        ("only streams", |f| f.requests("client", "events", &[cancelled(70, 200)]).pass(120), ""),
+        ("usual redirects", |f| f.requests("client", "login", &[answered(70, 302)]).pass(120), ""),
+        ("not modified", |f| f.cart(&[answered(100, 304)]), ""),
+        ("a few cancelled", |f| f.cart(&[ok(90), cancelled(10, 0)]), ""),
+        ("404", |f| f.cart(&[ok(95), answered(230, 404)]), ""),
         ("some bad input", |f| f.cart(&[ok(75), answered(25, 422)]), ""),
         ("bad input with little traffic", |f| f.cart(&[ok(6), answered(6, 422)]), ""),
         ("always 404", |f| f.requests("client", "cache", &[answered(70, 404)]).pass(120), ""),
@@ -177,12 +225,12 @@ fn messages_name_the_object_and_the_figures() {
         (
             "slow",
             |f| f.cart(&[slow(20, 3_000)]),
-            "shop/cart in west is slow at shop/cart-1: its p50 is 3.8 s, and was 38 ms in the last hour",
+            "shop/cart in west is slow at shop/cart-1: its p50 is 2.5 s to 5.0 s, and was 25 ms to 50 ms in the last hour",
         ),
         (
             "network",
             |f| f.sent("client", "cart", &[slow(20, 3_000)]).served("cart", 1, &[ok(20)]),
-            "shop/cart in west is slow: its p50 is 3.8 s, and was 38 ms in the last hour. Its pods answer in 38 ms",
+            "shop/cart in west is slow: its p50 is 2.5 s to 5.0 s, and was 25 ms to 50 ms in the last hour. Its pods answer in 25 ms to 50 ms",
         ),
         (
             "ejected",

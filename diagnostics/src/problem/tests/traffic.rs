@@ -154,7 +154,13 @@ impl DiagnosisFixture {
             denial: None,
         }];
         let reporter = if side == Calling { cluster_of(from) } else { "west" };
-        self.sent(from, "cart", &[batch(count, if outcome == Refused { 403 } else { 503 }, outcome, None)])
+        let http = match outcome {
+            Success => 302,
+            Failure => 503,
+            Refused => 403,
+            Cancelled => 0,
+        };
+        self.sent(from, "cart", &[batch(count, http, outcome, None)])
             .report(reporter, RequestSummary { proxy_errors, ..Default::default() })
     }
 
