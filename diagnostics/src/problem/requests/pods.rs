@@ -82,12 +82,15 @@ fn failing_pods<'a>(
         None if seen.retries > 0 => "callers retry, and",
         _ => "its callers",
     };
+    // A retry can end at a rate limit.
+    let refused = if seen.retries > 0 { seen.refused } else { 0 };
+    let [errors, all] = [seen.failures, seen.finished()].map(|count| count.saturating_add(refused));
     let problem = Problem {
         code: Code::HighErrorRate,
         severity: of_callers.map_or(ProblemSeverity::Warning, |_| own),
         subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
         since: None,
-        affects: format!("{hidden} got an error for {} of {} requests", seen.failures, seen.finished()),
+        affects: format!("{hidden} got an error for {errors} of {all} requests"),
         affected_services: BTreeSet::new(),
         message: format!(
             "{service} in {cluster} fails {}% of its requests with {statuses}: {}{}",
