@@ -370,8 +370,6 @@ pub struct DiagnosisInput<'a> {
     pub administrator: Option<(String, Millis)>,
     /// Certificate expiries that are not in the state.
     pub certificates: CertificateExpiries,
-    /// What earlier diagnoses saw of the traffic.
-    pub traffic_history: &'a TrafficHistory,
 }
 
 /// Certificate expiries that are not in the state. The caller supplies them, because core parses no certificates.

@@ -1,7 +1,7 @@
 //! Context shared by all problem checks: which clusters are usable, and which services only one cluster serves.
 
 use super::formatting::{list, quote_untrusted};
-use super::{ClusterObservation, DiagnosisInput};
+use super::{ClusterObservation, DiagnosisInput, TrafficHistory};
 use sealane_core::compute::ViewComputation;
 use sealane_core::compute::liveness::{self, Liveness};
 use sealane_core::diagnostics::summary::{ClusterHealthSummary, ProxySummary};
@@ -22,6 +22,7 @@ const MAX_SUMMARY_AGE_MS: u64 = 60_000;
 /// The diagnosis input, with derived facts that several checks need.
 pub(super) struct DiagnosisContext<'a> {
     pub(super) facts: &'a DiagnosisInput<'a>,
+    pub(super) traffic_history: &'a mut TrafficHistory,
     pub(super) computation: ViewComputation<'a>,
     /// The liveness of each cluster whose lease has expired.
     lapsed: BTreeMap<ClusterId, Liveness>,
@@ -33,7 +34,7 @@ pub(super) struct DiagnosisContext<'a> {
 }
 
 impl<'a> DiagnosisContext<'a> {
-    pub(super) fn new(facts: &'a DiagnosisInput<'a>) -> Self {
+    pub(super) fn new(facts: &'a DiagnosisInput<'a>, traffic_history: &'a mut TrafficHistory) -> Self {
         let clusters = || facts.state.clusters.values();
         let lapsed = clusters().filter(|c| matches!(c.lease, Lease::Lapsed { .. }));
         let lapsed = lapsed.map(|c| (c.id, liveness::verdict(facts.state, c.id))).collect();
@@ -47,7 +48,14 @@ impl<'a> DiagnosisContext<'a> {
         let is_cut =
             |id: &&ClusterId| any_lane_is(id, LaneVerdict::Down) && !any_lane_is(id, LaneVerdict::Up);
         let cut_off = silent.iter().filter(is_cut).copied().collect();
-        DiagnosisContext { facts, computation: ViewComputation::new(facts.state), lapsed, silent, cut_off }
+        DiagnosisContext {
+            facts,
+            traffic_history,
+            computation: ViewComputation::new(facts.state),
+            lapsed,
+            silent,
+            cut_off,
+        }
     }
 
     /// Whether a cluster is suspect or withdrawn, with the evidence; `None` unless its lease has expired.

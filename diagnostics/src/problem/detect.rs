@@ -7,7 +7,7 @@ use super::calls::FailureIndex;
 use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
 use super::requests::RequestDiagnosis;
-use super::{AffectedObject, Code, DiagnosisInput, Problem};
+use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
     applications, certificates, clusters, config, exports, foreign, gateways, imports, manifests, networks,
     refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
@@ -16,11 +16,12 @@ use sealane_core::time::Millis;
 use std::cmp::Reverse;
 
 /// Returns all problems, worst first, then oldest first. One cause yields one problem.
-#[must_use]
-pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
-    let context = DiagnosisContext::new(facts);
+///
+/// It first records the current requests and ejections in `history`.
+pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Problem> {
+    let mut context = DiagnosisContext::new(facts, history);
     let mut calls = FailureIndex::of(&context);
-    let requests = RequestDiagnosis::of(&context, &mut calls);
+    let requests = RequestDiagnosis::of(&mut context, &mut calls);
     let foreign = foreign::find(&context, &mut calls);
     let causes = root_causes::find(&context);
     let mut problems = servers::find(&context);

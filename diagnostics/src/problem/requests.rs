@@ -35,8 +35,9 @@ pub(super) struct RequestDiagnosis<'a> {
 impl<'a> RequestDiagnosis<'a> {
     /// Run it before the checks of connections: proxies report some failed requests as failed connections too, and this marks
     /// them as explained in `calls`.
-    pub(super) fn of(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Self {
+    pub(super) fn of(context: &mut DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Self {
         let index = RequestIndex::of(context);
+        context.traffic_history.record(&index, context.facts.now);
         let mut findings = Vec::new();
 
         for backend in index.backends.values() {

@@ -82,7 +82,7 @@ impl DiagnosisFixture {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        let problems = find(&self.input());
+        let problems = find(&self.input(), &mut self.traffic_history.clone());
         for Problem { next_step, .. } in &problems {
             assert!(!next_step.contains("sealane explain"), "explain would recommend itself: {next_step}");
         }
@@ -99,7 +99,6 @@ impl DiagnosisFixture {
             clusters: self.clusters.clone(),
             administrator: self.administrator.clone(),
             certificates: self.certificates.clone(),
-            traffic_history: &self.traffic_history,
         }
     }
 

@@ -95,11 +95,8 @@ fn diagnose(serving: &ServerContext, collected: &CollectedObservations) -> Vec<P
         clusters: collected.clusters.clone(),
         administrator: None,
         certificates: expiry::certificate_expiries(&serving.pki, &state, &collected.servers),
-        traffic_history: &TrafficHistory::default(),
     };
-    let mut history = serving.problem_cache.traffic_history();
-    history.record(&facts);
-    let mut problems = find(&DiagnosisInput { traffic_history: &history, ..facts });
+    let mut problems = find(&facts, &mut serving.problem_cache.traffic_history());
     serving.problem_cache.since().update(Instant::now(), now, &mut problems);
     problems
 }
@@ -120,9 +117,8 @@ fn admin_certificate_problem(
         clusters: BTreeMap::new(),
         administrator: Some(administrator),
         certificates: CertificateExpiries::default(),
-        traffic_history: &TrafficHistory::default(),
     };
-    let mut problems = find(&facts);
+    let mut problems = find(&facts, &mut TrafficHistory::default());
     serving.problem_cache.since().fill(Instant::now(), now, &mut problems);
     problems.pop()
 }

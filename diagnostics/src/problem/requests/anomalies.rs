@@ -28,7 +28,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'_>, backend: &BackendRequests
         if errors >= MIN_FAILED_REQUESTS && errors >= requests.at_callers.minute.requests / 20 {
             continue;
         }
-        let Some(usual) = context.facts.traffic_history.baseline(service, Some(cluster)) else { continue };
+        let Some(usual) = context.traffic_history.baseline(service, Some(cluster)) else { continue };
         let comparison = Comparison { service, cluster, requests, usual };
         findings.extend(
             comparison

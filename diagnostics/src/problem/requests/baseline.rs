@@ -6,8 +6,6 @@
 use super::finding::{MIN_FAILED_REQUESTS, WARNING_PERCENT, percent};
 use super::index::{RequestIndex, sum};
 use super::response_class::ResponseClass;
-use crate::problem::DiagnosisInput;
-use crate::problem::context::DiagnosisContext;
 use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, RequestCounts};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
@@ -186,9 +184,8 @@ pub struct TrafficHistory {
 }
 
 impl TrafficHistory {
-    /// Records the current requests and ejections. It ignores `facts.traffic_history`.
-    pub fn record(&mut self, facts: &DiagnosisInput<'_>) {
-        let (index, now) = (RequestIndex::of(&DiagnosisContext::new(facts)), facts.now);
+    /// Records the current requests and ejections.
+    pub(super) fn record(&mut self, index: &RequestIndex<'_>, now: Millis) {
         self.series.retain(|_, samples| {
             samples.retain(|(at, _)| now.0.abs_diff(at.0) < SAMPLE_TTL_MS);
             !samples.is_empty()

@@ -187,7 +187,7 @@ fn ejected<'a>(
         .map(|(_, summary, _)| &summary.requests);
     let (mut callers, mut targets, mut bad) = (BTreeSet::new(), BTreeSet::new(), 0);
     for &(caller, ejection) in &requests.ejections {
-        let since = context.facts.traffic_history.ejected_since(ejection);
+        let since = context.traffic_history.ejected_since(ejection);
         let name = ejection.pod(context.facts.state, summary);
         let pods = || requests.pods.iter().filter(|pod| name.as_ref().is_none_or(|name| name == pod.name));
         let failed = sum(pods().flat_map(|pod| [pod.counts.minute.failures, pod.counts.minute.unanswered]));

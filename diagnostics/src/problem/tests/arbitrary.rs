@@ -165,14 +165,13 @@ proptest! {
             state: &world.state,
             now: Millis(now),
             has_leader,
-            traffic_history: &TrafficHistory::default(),
             self_suspicion_since: suspected.map(Millis),
             servers: (1..).map(ServerId).zip(servers).collect(),
             clusters: world.state.clusters.keys().copied().zip(seen).collect(),
             administrator: administrator.map(|(name, end)| (name, Millis(end))),
             certificates: CertificateExpiries { valid_ms: 40_000, root: Some(Millis(1)), ..CertificateExpiries::default() },
         };
-        let found = find(&facts);
+        let found = find(&facts, &mut TrafficHistory::default());
         prop_assert!(found.is_sorted_by_key(|problem| std::cmp::Reverse(problem.severity)));
         for problem in &found {
             let texts = [&problem.affects, &problem.message, &problem.next_step];
@@ -183,6 +182,6 @@ proptest! {
         for (summary, _) in facts.clusters.values_mut().filter_map(|seen| seen.summary.as_mut()) {
             Arc::make_mut(summary).failures.reverse();
         }
-        prop_assert_eq!(find(&facts), found);
+        prop_assert_eq!(find(&facts, &mut TrafficHistory::default()), found);
     }
 }

@@ -87,7 +87,7 @@ impl DiagnosisFixture {
     pub(super) fn pass(&mut self, seconds: u64) -> &mut Self {
         let mut history = std::mem::take(&mut self.traffic_history);
         for _ in 0..seconds / 5 {
-            history.record(&self.input());
+            find(&self.input(), &mut history);
             self.now = self.now.plus(5_000);
         }
         self.traffic_history = history;

@@ -70,7 +70,7 @@ impl ErrorGroup<'_, '_> {
                 }
                 let there = cluster.map(|cluster| format!(" in {cluster}")).unwrap_or_default();
                 let usual =
-                    context.facts.traffic_history.baseline(service, cluster).and_then(|usual| usual.latency);
+                    context.traffic_history.baseline(service, cluster).and_then(|usual| usual.latency);
                 let usual = usual.map(|usual| {
                     format!(", whose p50 in the last hour was {},", describe_latency(usual.p50_us))
                 });
