@@ -7,6 +7,7 @@ pub mod packages;
 
 pub use sealane_lab::repository::{CHARTS, chart as path, chart_readme as readme, root, variants};
 
+use crate::kubernetes::GOGC_ENV;
 use crate::tools::HELM;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -26,7 +27,12 @@ pub const WITHOUT_JOB: &str = "job.enabled=false";
 /// # Errors
 /// Fails with Helm's stderr.
 pub fn helm(arguments: &[&str]) -> Result<String> {
-    let out = Command::new(HELM.path()?).args(arguments).env_remove("KUBECONFIG").output().context("helm")?;
+    let out = Command::new(HELM.path()?)
+        .args(arguments)
+        .env_remove("KUBECONFIG")
+        .env(GOGC_ENV.0, GOGC_ENV.1)
+        .output()
+        .context("helm")?;
     if !out.status.success() {
         bail!("helm {}: {}", arguments.join(" "), String::from_utf8_lossy(&out.stderr).trim());
     }

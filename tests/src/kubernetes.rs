@@ -7,5 +7,5 @@ pub mod readiness;
 
 pub use sealane_lab::pki;
 
-/// Makes Kubernetes' programs collect garbage less often, trading memory for CPU.
+/// Makes Go programs, such as Kubernetes, Helm and Terraform, collect garbage less often, trading memory for CPU.
 pub const GOGC_ENV: (&str, &str) = ("GOGC", "400");

@@ -3,6 +3,7 @@
 use super::provider::FakeProviders;
 use super::{modules, packages};
 use crate::charts::root;
+use crate::kubernetes::GOGC_ENV;
 use crate::tools::{self, TOFU};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -140,6 +141,7 @@ impl TerraformWorkspace<'_> {
             .env("TF_CLI_CONFIG_FILE", self.folder.path().join("terraform.rc"))
             .env("TF_IN_AUTOMATION", "1")
             .env("TF_INPUT", "0")
+            .env(GOGC_ENV.0, GOGC_ENV.1)
             .env("TF_CLI_ARGS", "-no-color")
             .env("CHECKPOINT_DISABLE", "1")
             .stdin(Stdio::null())
