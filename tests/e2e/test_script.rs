@@ -1,4 +1,4 @@
-//! Runs `./test` in a workspace of three tiny crates. It must never pass without running what was asked for.
+//! Runs `./test` in a workspace of four tiny crates. It must never pass without running what was asked for.
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,7 +14,7 @@ const SCRIPTS: [&str; 4] =
     ["test", "tests/runner/steps.sh", "tests/runner/binaries.sh", "tests/runner/rustc-with-lints"];
 
 /// The packages that the script selects by name.
-const PACKAGES: [&str; 3] = ["sealane", "sealane-proxy", "sealane-manual-tests"];
+const PACKAGES: [&str; 4] = ["sealane", "sealane-federation", "sealane-proxy", "sealane-manual-tests"];
 
 /// The unit tests of the package `sealane`.
 const TESTS: &str = r#"#[cfg(test)]
@@ -118,6 +118,29 @@ fn script_passes_only_if_the_selected_tests_ran_and_passed() {
         }
         workspace.write("sealane/src/lib.rs", &format!("{TESTS}compile_error!(\"broken\");\n"))?;
         workspace.expect("./test unit sealane passes", 1, "FAILED   build and lints").await
+    });
+}
+
+#[test]
+fn ci_runs_early_and_late_tests_exactly_once() {
+    beside_others(async || {
+        let workspace = ScriptWorkspace::new().await?;
+        workspace.write("sealane/src/bin/clusters.rs", "fn main() {}\n")?;
+        workspace.write("tests/tiers", "e2e-exclusive charts::*\ne2e e2e::*\nprograms *\n")?;
+        let targets = ["e2e", "programs", "charts", "terraform", "late"];
+        for name in targets {
+            // A second run of this test fails, because its file exists.
+            let test =
+                format!("#[test]\nfn once() {{\n    std::fs::File::create_new({name:?}).unwrap();\n}}\n");
+            workspace.write(&format!("sealane/tests/{name}.rs"), &test)?;
+        }
+        // The background build has the lowest priority, and could time out beside other tests. So build everything first.
+        workspace.expect("./test list", 0, "programs late once").await?;
+        workspace.expect("./test ci", 0, "e2e ran during the build").await?;
+        for name in targets {
+            ensure!(workspace.0.path().join("sealane").join(name).exists(), "{name} did not run");
+        }
+        Ok(())
     });
 }
 

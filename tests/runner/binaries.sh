@@ -4,6 +4,7 @@
 
 mkdir "$scratch/groups"
 : >"$scratch/binaries"
+: >"$scratch/ran" # a line GROUP|BINARY for each binary that run_group ran
 
 # Every build selects the tests of the manual. They depend on the whole product, so each dependency gets the same features in
 # every build, and is compiled once.
@@ -118,6 +119,13 @@ assign_groups() {
   return "$status"
 }
 
+# reset_groups: forgets the binaries and their groups, before a larger build. run_group will not repeat what it has run until now.
+reset_groups() {
+  cp "$scratch/ran" "$scratch/ran-early"
+  rm -f "$scratch"/groups/*
+  : >"$scratch/binaries"
+}
+
 # run_binary NAME BINARY FOLDER ARGUMENT...: runs a test binary as Cargo does, and keeps its output for the summary.
 run_binary() (
   cd "$3" || return
@@ -133,6 +141,11 @@ run_group() {
   local prefix binary folder names status=0
   while IFS='|' read -r prefix binary folder; do
     [[ -f "$scratch/groups/$1.$prefix" ]] || continue
+    if grep -qsxF "$1|$binary" "$scratch/ran-early"; then
+      echo "     $prefix ran during the build; its result is above"
+      continue
+    fi
+    echo "$1|$binary" >>"$scratch/ran"
     mapfile -t names <"$scratch/groups/$1.$prefix"
     # The conformance tests take only one name, so they always run together.
     if [[ "$1" == conformance ]]; then names=(); else names=(--exact "${names[@]}"); fi

@@ -119,11 +119,16 @@ low_priority() {
   "$@"
 }
 
-# tier NAME: runs a tier and records its time. The time of the first tier of a run includes the build.
-tier_started=$started
+# record_time LABEL: adds the time since the previous record to the summary. The first record of a run includes the build.
+recorded=$started
+record_time() {
+  tier_times+=("$1 $((SECONDS - recorded)) s")
+  recorded=$SECONDS
+}
+
+# tier NAME: runs a tier and records its time.
 tier() {
   export SEALANE_TIER="$1"
   "$1_tier"
-  tier_times+=("$1 tier $((SECONDS - tier_started)) s")
-  tier_started=$SECONDS
+  record_time "$1 tier"
 }
