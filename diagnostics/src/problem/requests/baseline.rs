@@ -180,6 +180,8 @@ fn ejection_key(ejection: &Ejection) -> EjectionKey {
 #[derive(Debug, Clone, Default)]
 pub struct TrafficHistory {
     series: BTreeMap<SeriesKey, Vec<(Millis, Baseline)>>,
+    /// For each dialled service, the first backend that had samples. Routes may send it no request itself.
+    first_backends: BTreeMap<ServiceKey, ServiceKey>,
     ejected_since: BTreeMap<EjectionKey, Millis>,
 }
 
@@ -190,9 +192,14 @@ impl TrafficHistory {
             samples.retain(|(at, _)| now.0.abs_diff(at.0) < SAMPLE_TTL_MS);
             !samples.is_empty()
         });
+        self.first_backends.retain(|_, backend| self.series.contains_key(&(backend.clone(), None)));
         for (&service, backend) in &index.backends {
             let dialled = backend.flows.first().map_or(service, |one| &one.flow.edge.service);
-            self.sample((service.clone(), None), dialled, &backend.total.minute, now);
+            let parent = self.first_backends.get(dialled).unwrap_or(dialled).clone();
+            self.sample((service.clone(), None), &parent, &backend.total.minute, now);
+            if self.first_backends.len() < MAX_ENTRIES && self.baseline(service, None).is_some() {
+                self.first_backends.entry(dialled.clone()).or_insert_with(|| service.clone());
+            }
             for (&cluster, requests) in &backend.clusters {
                 let usual = self.baseline(service, Some(cluster));
                 if usual.is_some_and(|usual| {
@@ -217,7 +224,7 @@ impl TrafficHistory {
             ejections.map(|(_, one)| (ejection_key(one), self.ejected_since(one).unwrap_or(now))).collect();
     }
 
-    /// A new series starts with the samples of `parent`. So a canary is compared with the service that callers dial, and a
+    /// A new series starts with the samples of `parent`. So a canary is compared with the backend that it replaces, and a
     /// standby cluster with the others.
     fn sample(&mut self, key: SeriesKey, parent: &ServiceKey, counts: &RequestCounts, now: Millis) {
         if !self.series.contains_key(&key) && self.series.len() < MAX_ENTRIES {

@@ -14,6 +14,10 @@ const RECURRENCE_WINDOW: Duration = Duration::from_secs(12);
 const RESOLVED_PROBLEM_TTL: Duration = Duration::from_secs(300);
 /// How long after a problem was last seen agents may still report failed calls that the problem caused.
 const LATE_FAILURE_WINDOW: Duration = Duration::from_secs(30);
+/// A problem that has ended this often while it was tracked is flapping, so its end is no repair.
+const FLAPPING_EPISODES: u32 = 3;
+/// A problem that becomes an error after this time counts as new. An earlier rise only shows that reports were still arriving.
+const ESCALATION_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of tracked problems. Further ones get no start time.
 const MAX_TRACKED_PROBLEMS: usize = 10_000;
 
@@ -31,6 +35,9 @@ struct TrackedProblem {
     last: Instant,
     /// Whether the problem is resolved, because a later diagnosis no longer found it.
     is_gone: bool,
+    /// How often the problem has begun.
+    episodes: u32,
+    was_error: bool,
     /// The problem's start time as reported to API clients.
     reported_since: Millis,
     /// When the related problem that preceded this one was last seen. This problem's start time is never earlier: calling
@@ -54,14 +61,23 @@ impl ProblemStartTracker {
         };
         let ended = self.0.iter().filter(|(key, tracked)| is_recent(key, tracked));
         let ended: Vec<_> = ended
-            .map(|(key, tracked)| (key.clone(), tracked.reported_since, time_of(tracked.last, at, now)))
+            .map(|(key, tracked)| {
+                (key.clone(), tracked.reported_since, tracked.episodes, time_of(tracked.last, at, now))
+            })
             .collect();
         let remaining = problems.iter_mut().filter_map(|problem| {
             let cause = ended
                 .iter()
-                .filter(|(key, _, last)| is_late_report(problem, key, *last))
+                .filter(|(key, .., last)| is_late_report(problem, key, *last))
                 .max_by_key(|(.., last)| *last);
-            let Some(((code, _), since, _)) = cause else { return Some(problem) };
+            let Some(((code, _), since, episodes, _)) = cause else { return Some(problem) };
+            if *episodes >= FLAPPING_EPISODES {
+                problem.next_step = format!(
+                    "the problem `{code}` is flapping: it has begun and ended {episodes} times, each within minutes of the last. \
+                     Look for restarts and failing probes, and see `sealane problem {code}`"
+                );
+                return Some(problem);
+            }
             (problem.severity, problem.since) = (ProblemSeverity::Notice, Some(*since));
             problem.next_step = format!(
                 "no action needed: these connections probably failed because of the problem `{code}`, which is \
@@ -89,6 +105,8 @@ impl ProblemStartTracker {
             if self.0.len() >= MAX_TRACKED_PROBLEMS && !self.0.contains_key(&key) {
                 continue;
             }
+            let episodes =
+                self.0.get(&key).map_or(1, |tracked| tracked.episodes + u32::from(tracked.is_gone));
             let is_back =
                 self.0.get(&key).is_some_and(|tracked| tracked.is_gone && age(tracked) >= RECURRENCE_WINDOW);
             let earlier = if is_back { self.0.remove(&key) } else { None };
@@ -104,10 +122,20 @@ impl ProblemStartTracker {
                 first: at,
                 last: at,
                 is_gone: false,
+                episodes,
+                was_error: false,
                 reported_since,
                 not_before,
             });
-            (tracked.last, tracked.is_gone) = (at, false);
+            (tracked.last, tracked.is_gone, tracked.episodes) = (at, false, episodes);
+            let is_error = problem.severity == ProblemSeverity::Error;
+            if is_error
+                && !tracked.was_error
+                && at.saturating_duration_since(tracked.first) >= ESCALATION_DELAY
+            {
+                tracked.first = at;
+            }
+            tracked.was_error |= is_error;
             let since = problem.since.filter(|since| *since >= tracked.not_before);
             let since = since.unwrap_or_else(|| time_of(tracked.first, at, now));
             if since.0.abs_diff(tracked.reported_since.0) > START_TIME_JITTER_WINDOW_MS {
@@ -282,6 +310,36 @@ mod tests {
         {
             assert_eq!(after(earlier, began), [(ProblemSeverity::Error, began); 2]);
         }
+    }
+
+    #[test]
+    fn the_end_of_a_flapping_problem_is_no_repair() {
+        let (start, mut since) = (Instant::now(), ProblemStartTracker::default());
+        let subject = AffectedObject::Service("shop/cart".parse().unwrap(), None);
+        let mut tracked = |s: u64, code: Code| {
+            let mut problems =
+                [Problem { code, subject: subject.clone(), ..problem(1, Some(Millis(900_000))) }];
+            since.update(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
+            (problems[0].severity, problems[0].next_step.contains("`no-endpoints` is flapping"))
+        };
+        let pauses = [0, 24, 48].map(|s| {
+            tracked(s, Code::NoEndpoints);
+            tracked(s + 12, Code::CallsFail)
+        });
+        let repaired = (ProblemSeverity::Notice, false);
+        assert_eq!(pauses, [repaired, repaired, (ProblemSeverity::Warning, true)]);
+    }
+
+    #[test]
+    fn an_old_warning_that_becomes_an_error_begins_again_once() {
+        use ProblemSeverity::{Error, Warning};
+        let (start, mut since) = (Instant::now(), ProblemStartTracker::default());
+        let began = [(0, Warning), (60, Error), (100, Warning), (140, Error)].map(|(s, severity)| {
+            let mut problems = [Problem { severity, ..problem(1, None) }];
+            since.update(start + Duration::from_secs(s), Millis(s * 1_000), &mut problems);
+            problems[0].since.unwrap().0
+        });
+        assert_eq!(began, [0, 60_000, 60_000, 60_000]);
     }
 
     #[test]
