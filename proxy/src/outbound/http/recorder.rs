@@ -61,6 +61,12 @@ fn endpoint(choice: &UpstreamChoice) -> Option<String> {
     }
 }
 
+/// Whether an HTTP/1 client that has just sent its FIN had waited, for the pod or in the proxy. A half-close comes at once.
+fn has_given_up(selector: &ServiceSelector<'_>) -> bool {
+    selector.is_abandoned
+        || selector.policy.as_ref().is_some_and(|policy| policy.wait_longer_than(MIN_REPORTED_WAIT).is_some())
+}
+
 impl OutboundRecorder {
     pub(super) fn begin() -> Self {
         OutboundRecorder {
@@ -88,7 +94,7 @@ impl OutboundRecorder {
         match event {
             _ if self.is_counted => {}
             // The exchange goes on in case the client still reads, which takes minutes if the application hangs.
-            RequestEvent::ClientClosed if selector.is_abandoned && self.time_to_head.is_none() => {
+            RequestEvent::ClientClosed if has_given_up(selector) && self.time_to_head.is_none() => {
                 self.end(client, selector, &AttemptRecord::default());
             }
             RequestEvent::Picked => {
