@@ -22,6 +22,14 @@ fn canary<'a>(fixture: &'a mut DiagnosisFixture, batches: &[Batch]) -> &'a mut D
 }
 
 #[test]
+fn a_service_is_compared_with_the_backend_that_had_all_its_requests() {
+    let mut fixture = DiagnosisFixture::after(|f| {
+        f.requests("client", "canary", &[ok(100)]).summary("east").requests.edges[0].0.service = shop("cart");
+    });
+    assert_eq!(fixture.cart(&[answered(50, 410)]).pass(5).verdict(), "warning client-errors cart");
+}
+
+#[test]
 fn a_failing_mirror_is_no_outage() {
     check(&[(
         "mirror",
