@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Similar problems are listed individually up to this number. A larger group is shown as its first problem and a count.
-const MAX_UNGROUPED_PROBLEMS: usize = 5;
+/// Similar problems are listed individually up to this number. Of the rest, only the subjects are named.
+const MAX_UNGROUPED_PROBLEMS: usize = 10;
 /// The maximum length of a problem's last change. `sealane history` has the rest.
 const MAX_CHANGE_BYTES: usize = 400;
 
@@ -31,22 +31,28 @@ impl ProblemReport {
         self.problems.iter().filter(|problem| problem.severity >= worst).count()
     }
 
-    /// Formats all problems as of `now`. Of many similar ones, only the first is shown, with a count.
+    /// Formats all problems as of `now`.
     #[must_use]
     pub fn text(&self, now: Millis) -> String {
         let mut text = String::new();
-        let mut group_sizes: BTreeMap<ProblemGroupKey<'_>, usize> = BTreeMap::new();
-        for kind in self.problems.iter().filter_map(group_key) {
-            *group_sizes.entry(kind).or_default() += 1;
-        }
+        let mut groups: BTreeMap<ProblemGroupKey<'_>, Vec<String>> = BTreeMap::new();
         for problem in &self.problems {
-            let more = match group_key(problem).and_then(|kind| group_sizes.get_mut(&kind)) {
-                // Skip this problem: the first one of its group was already printed, with a count.
-                Some(0) => continue,
-                Some(count) if *count > MAX_UNGROUPED_PROBLEMS => std::mem::take(count) - 1,
-                _ => 0,
-            };
-            write(&mut text, problem, more, now);
+            let group_size = group_key(problem).map_or(0, |key| {
+                let names = groups.entry(key).or_default();
+                names.push(problem.subject.name.clone());
+                names.len()
+            });
+            if group_size <= MAX_UNGROUPED_PROBLEMS {
+                write(&mut text, problem, now);
+            }
+        }
+        for ((severity, code, kind, cluster), names) in groups.iter().rev() {
+            if let Some(rest @ [_, ..]) = names.get(MAX_UNGROUPED_PROBLEMS..) {
+                let cluster = cluster.map(|name| format!(" in {name}")).unwrap_or_default();
+                let head = format!("{}: more {kind}s{cluster}: {code}", severity.as_str());
+                let [head, names] = [head, list_names(rest)].map(one_line);
+                text.push_str(&format!("{head}\n  {names}\n  more       sealane status -o json\n\n"));
+            }
         }
         if self.problems.is_empty() {
             text.push_str("problems    none\n");
@@ -76,8 +82,7 @@ fn group_key(problem: &Problem) -> Option<ProblemGroupKey<'_>> {
     ))
 }
 
-/// Writes a problem, and the number of further similar ones.
-fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis) {
+fn write(text: &mut String, problem: &Problem, now: Millis) {
     let Problem { code, severity, subject, since, affects, message, next_step, docs, .. } = problem;
     let since =
         since.as_ref().map(|since| format!(", since {}", time_with_age(since, now))).unwrap_or_default();
@@ -86,19 +91,9 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
     // Point to `sealane problem CODE` if this CLI knows the problem code, and to the server's documentation page otherwise:
     // a newer server may report codes that this CLI cannot explain.
     let more = Code::from_name(code).map_or_else(|| docs.clone(), |code| format!("sealane problem {code}"));
-    let others = match more_in_group {
-        0 => String::new(),
-        _ => format!("{more_in_group} more {}s: `sealane status -o json` names them", subject.kind),
-    };
     let changed = last_change(problem, now).unwrap_or_default();
     let affects = describe_impact(affects, &problem.affected_services);
-    let lines = [
-        ("affected", &affects),
-        ("changed", &changed),
-        ("next step", next_step),
-        ("more", &more),
-        ("also", &others),
-    ];
+    let lines = [("affected", &affects), ("changed", &changed), ("next step", next_step), ("more", &more)];
     for (name, value) in lines {
         if !value.is_empty() {
             text.push_str(&format!("  {name:<10} {}\n", one_line(value.clone())));
@@ -109,14 +104,18 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
 
 /// Appends the other services whose requests fail or are slow because of a problem.
 fn describe_impact(affects: &str, services: &[String]) -> String {
-    const MAX_SHOWN: usize = 10;
     if services.is_empty() {
         return affects.to_owned();
     }
-    let (shown, rest) = services.split_at(services.len().min(MAX_SHOWN));
     let separator = if affects.is_empty() { "" } else { "; " };
+    format!("{affects}{separator}also affected: {}", list_names(services))
+}
+
+fn list_names(names: &[String]) -> String {
+    const MAX_SHOWN: usize = 10;
+    let (shown, rest) = names.split_at(names.len().min(MAX_SHOWN));
     let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-    format!("{affects}{separator}also affected: {}{more}", shown.join(", "))
+    format!("{}{more}", shown.join(", "))
 }
 
 /// Says when and how the problem's service was last changed.
@@ -207,19 +206,17 @@ no answer   from server 3: it may know of more
                 .text(Millis(0));
             (text.matches("warning: service ").count(), text)
         };
-        let (told, text) = of(30, "no-endpoints");
-        assert_eq!(told, 1, "{text}");
+        let (told, text) = of(12, "no-endpoints");
+        assert_eq!(told, 10, "{text}");
         let expected = "\
-warning: service shop/s0: no-endpoints
-  m
-  more       sealane problem no-endpoints
-  also       29 more services: `sealane status -o json` names them
+warning: more services: no-endpoints
+  shop/s10, shop/s11
+  more       sealane status -o json
 
 ";
-        assert_eq!(text, expected);
-        assert_eq!(
-            [of(5, "no-endpoints").0, of(6, "no-endpoints").0, of(10, "manifest-invalid").0],
-            [5, 1, 10]
-        );
+        assert!(text.ends_with(expected), "{text}");
+        assert!(of(30, "no-endpoints").1.contains("shop/s19 and 10 more\n"));
+        assert!(!of(10, "no-endpoints").1.contains("more services"));
+        assert_eq!(of(20, "manifest-invalid").0, 20);
     }
 }
