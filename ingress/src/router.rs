@@ -1,0 +1,63 @@
+//! Finds the listener of a connection or a request, and the routes of its host name.
+
+use crate::config::{Listener, VirtualHost, VirtualHostKey};
+use crate::hostname::HostMap;
+use sealane_route::matcher::RouteMatcher;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// The indexed tables of one virtual host. Routers share them, so a change indexes only the hosts that it affects.
+pub type HostTables = Arc<[Arc<RouteMatcher>]>;
+
+/// Indexes the tables of a virtual host.
+#[must_use]
+pub fn index_tables(host: VirtualHost) -> HostTables {
+    host.tables.into_iter().map(|table| Arc::new(RouteMatcher::new(table))).collect()
+}
+
+/// A listener with its routes.
+#[derive(Debug)]
+pub struct ListenerRoutes {
+    /// The listener.
+    pub listener: Listener,
+    hosts: HostMap<HostTables>,
+}
+
+impl ListenerRoutes {
+    /// The tables for a name in lower case, in the order of precedence. The first one with a matching rule decides.
+    pub fn tables<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<RouteMatcher>> {
+        self.hosts.matching(host).flat_map(|tables| tables.iter())
+    }
+}
+
+/// The listeners and routes of one Gateway.
+#[derive(Debug, Default)]
+pub struct Router {
+    ports: BTreeMap<u16, HostMap<ListenerRoutes>>,
+}
+
+impl Router {
+    /// Joins listeners with their virtual hosts.
+    pub fn new<'a>(
+        listeners: &[Listener],
+        hosts: impl IntoIterator<Item = (&'a VirtualHostKey, &'a HostTables)>,
+    ) -> Self {
+        let mut by_listener = HashMap::<&str, HostMap<HostTables>>::new();
+        for (key, tables) in hosts {
+            by_listener.entry(&key.listener).or_default().insert(&key.hostname, Arc::clone(tables));
+        }
+        let mut router = Router::default();
+        for listener in listeners {
+            let hosts = by_listener.remove(listener.name.as_str()).unwrap_or_default();
+            let routes = ListenerRoutes { listener: listener.clone(), hosts };
+            router.ports.entry(listener.port).or_default().insert(&listener.hostname, routes);
+        }
+        router
+    }
+
+    /// The listener that owns a name on a port. The name is in lower case, and empty if the client sent none.
+    #[must_use]
+    pub fn listener(&self, port: u16, host: &str) -> Option<&ListenerRoutes> {
+        self.ports.get(&port)?.matching(host).next()
+    }
+}
