@@ -1,4 +1,4 @@
-//! Findings: the ways in which a route, a TrafficPolicy or an AccessPolicy does not do what it says, or harms requests.
+//! Findings: the ways in which a Gateway, a route or a policy does not do what it says, or harms requests.
 //!
 //! Agents derive them from the tables that proxies get. Invariant: no finding has the value of a header, a query parameter or a claim.
 
@@ -33,6 +33,14 @@ macro_rules! kinds {
 }
 
 kinds! {
+    /// No proxy of a Gateway is connected to the reporting agent replica. It counts only if every replica reports it.
+    NoProxy = "no-proxy",
+    /// A Gateway's certificate has expired, or is not valid yet.
+    CertificateExpired = "certificate-expired",
+    /// A Gateway, a ListenerSet or a listener is refused, or lacks a certificate or roots.
+    NotServing = "not-serving",
+    /// A Gateway's certificate expires soon, or its renewal is invalid.
+    CertificateExpiring = "certificate-expiring",
     /// A backend that gets traffic does not resolve.
     MissingBackend = "missing-backend",
     /// A rule has no backend with a weight, or a filter that cannot run.

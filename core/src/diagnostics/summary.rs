@@ -225,6 +225,8 @@ pub enum ProxyRole {
     Gateway,
     /// A proxy that serves one node.
     Node,
+    /// A proxy of a Gateway, which serves clients outside the mesh.
+    Ingress,
 }
 
 /// Which side of a connection the reporting proxy is on: outbound (calling) or inbound (called).

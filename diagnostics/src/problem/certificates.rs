@@ -75,6 +75,7 @@ pub(super) fn describe_proxy(cluster: &ClusterName, proxy: &ProxySummary) -> Str
     match proxy.role {
         ProxyRole::Sidecar => format!("the sidecar of {pod} in {cluster}"),
         ProxyRole::Gateway => format!("the gateway {pod} of {cluster}"),
+        ProxyRole::Ingress => format!("the ingress proxy {pod} in {cluster}"),
         ProxyRole::Node => format!("the proxy of node {pod} in {cluster}"),
     }
 }

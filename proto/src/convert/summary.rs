@@ -24,7 +24,7 @@ const MAX_PROXY_STATS_BYTES: usize = 512 * 1024;
 /// The maximum number of entries in each list of a summary or a proxy's stats report.
 const MAX_LIST_ENTRIES: usize = 1_000;
 
-wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
+wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node, Ingress]);
 wire_enum!(
     SidecarFaultKind,
     wire::SidecarFaultKind,

@@ -27,7 +27,7 @@ fn side() -> impl Strategy<Value = ConnectionSide> {
 }
 
 fn proxy() -> impl Strategy<Value = ProxySummary> {
-    let role = select(vec![ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node]);
+    let role = select(vec![ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node, ProxyRole::Ingress]);
     let lost = option::of(any::<u64>());
     let kind = select(vec![
         ProxyFaultKind::Unresponsive,

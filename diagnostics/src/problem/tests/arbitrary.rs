@@ -21,7 +21,7 @@ const REASONS: [CallFailureReason; 9] = [
     CallFailureReason::Broken,
     CallFailureReason::OwnLimit,
 ];
-const ROLES: [ProxyRole; 3] = [ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node];
+const ROLES: [ProxyRole; 4] = [ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node, ProxyRole::Ingress];
 
 fn text() -> impl Strategy<Value = String> {
     prop::collection::vec(any::<char>(), 0..12).prop_map(|letters| letters.into_iter().collect())
