@@ -10,6 +10,7 @@ pub mod cleanup;
 pub mod cluster;
 pub mod federation;
 pub mod http;
+pub mod ingress;
 pub mod inspect;
 pub mod lab;
 pub mod loopback;

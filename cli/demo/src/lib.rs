@@ -117,6 +117,7 @@ pub async fn steps(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Re
     steps::canary::across_clusters(world, console).await?;
     steps::failover::local_first(world, console).await?;
     steps::outlier_detection::application_errors(world, console).await?;
+    steps::ingress::fails_over(world, console).await?;
     steps::store::leader_killed(world, console).await?;
     steps::store::all_servers_down(world, console).await?;
     steps::liveness::agent_killed(world, console, steps::liveness::OBSERVATION_PERIOD).await?;

@@ -5,6 +5,7 @@ pub mod canary;
 pub mod cross_cluster;
 pub mod enrollment;
 pub mod failover;
+pub mod ingress;
 pub mod liveness;
 pub mod networks;
 pub mod outlier_detection;

@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
@@ -103,8 +104,15 @@ impl KeepAliveConnection {
     /// Fails if the connect fails.
     pub async fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await.context("cannot connect")?;
+        Self::over(stream, address.to_string()).await
+    }
+
+    pub(super) async fn over(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        host: String,
+    ) -> Result<Self> {
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        Ok(KeepAliveConnection { host: address.to_string(), sender, connection: tokio::spawn(connection) })
+        Ok(KeepAliveConnection { host, sender, connection: tokio::spawn(connection) })
     }
 
     /// Sends a GET on this connection, with the marker text in a header that the application echoes.

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// After this many successful responses in a row from one cluster, that cluster has the traffic.
-const CONSECUTIVE_RESPONSES: u32 = 20;
+pub(super) const CONSECUTIVE_RESPONSES: u32 = 20;
 /// How long the traffic may take to move. It covers the backoff of an ejected pod on a busy machine.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,13 +47,13 @@ pub async fn application_errors(world: &DemoEnvironment, console: &mut DemoConso
 }
 
 /// What the caller saw while the traffic moved to a cluster.
-struct TrafficShift {
-    failed: u32,
+pub(super) struct TrafficShift {
+    pub(super) failed: u32,
     took: Duration,
 }
 
 /// Sends requests until `count` successful responses in a row come from `cluster`.
-async fn call_until_served_by(
+pub(super) async fn call_until_served_by(
     connection: &mut KeepAliveConnection,
     cluster: &str,
     count: u32,
