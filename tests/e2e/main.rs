@@ -21,6 +21,7 @@ mod gateway_ports;
 mod hostile;
 mod http_mesh;
 mod identity;
+mod ingress;
 mod invalid_fields;
 mod liveness;
 mod membership;

@@ -8,6 +8,7 @@ toolchain go1.27.3
 tool (
 	istio.io/istio/pkg/test/echo/cmd/client
 	istio.io/istio/pkg/test/echo/cmd/server
+	sigs.k8s.io/gateway-api-conformance-images/echo-basic
 )
 
 require sigs.k8s.io/gateway-api/conformance v1.7.0

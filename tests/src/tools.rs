@@ -164,6 +164,12 @@ pub static GRPC_INTEROP_SERVER: GoTool = GoTool {
 /// Gateway API's conformance suite.
 pub static GATEWAY_API_SUITE: GoTool =
     GoTool { name: "gateway-api-suite", package: "./suite", module: GoModule::GatewayApi };
+/// The backend of Gateway API's Gateway tests.
+pub static ECHO_BASIC: GoTool = GoTool {
+    name: "echo-basic",
+    package: "sigs.k8s.io/gateway-api-conformance-images/echo-basic",
+    module: GoModule::GatewayApi,
+};
 /// The server in the pods of Gateway API's mesh tests.
 pub static ECHO_SERVER: GoTool = GoTool {
     name: "echo-server",
@@ -244,7 +250,7 @@ pub fn missing(tools: &[&'static GoTool]) -> Option<String> {
     (!tools.iter().all(|tool| tool.exists()) && !build::is_go_installed()).then(|| build::NO_GO.to_owned())
 }
 
-/// The files of Gateway API's Standard CRDs for routes and ReferenceGrants. Downloads their Go module, and builds nothing.
+/// The files of Gateway API's Standard CRDs that Sealane reads. Downloads their Go module, and builds nothing.
 ///
 /// # Errors
 /// Fails if Go is missing or the download fails.
@@ -252,7 +258,9 @@ pub fn gateway_api_crds() -> Result<Vec<PathBuf>> {
     let module = GoModule::GatewayApi;
     let folder = build::download("sigs.k8s.io/gateway-api", &sources(module), module.toolchain())?;
     let file = |plural| folder.join(format!("config/crd/standard/gateway.networking.k8s.io_{plural}.yaml"));
-    Ok(["httproutes", "grpcroutes", "tcproutes", "tlsroutes", "referencegrants"].map(file).into())
+    let of_mesh = ["httproutes", "grpcroutes", "tcproutes", "tlsroutes", "referencegrants"];
+    let of_ingress = ["gatewayclasses", "gateways", "listenersets", "backendtlspolicies"];
+    Ok(of_mesh.into_iter().chain(of_ingress).map(file).collect())
 }
 
 /// The file of Istio's CRDs. Downloads their Go module, and builds nothing.

@@ -1,11 +1,15 @@
 //! Gateway API routes and TrafficPolicies on Kubernetes.
 
+#[path = "routes/gateway_suite.rs"]
+mod gateway_suite;
 #[path = "routes/guides.rs"]
 mod guides;
 #[path = "routes/mesh_suite.rs"]
 mod mesh_suite;
 #[path = "routes/status.rs"]
 mod status;
+#[path = "routes/suite.rs"]
+mod suite;
 
 use anyhow::Result;
 use sealane_tests::clusters::layout::{Topology, plan};

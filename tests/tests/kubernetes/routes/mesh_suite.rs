@@ -1,13 +1,13 @@
 //! Runs the unmodified mesh tests of Gateway API's conformance suite.
 
 use super::start_clusters;
-use anyhow::{Context, Result, ensure};
+use super::suite::{SuiteRun, load_image};
+use anyhow::{Result, ensure};
 use sealane_tests::clusters::layout::Topology;
 use sealane_tests::clusters::{Environment, in_clusters};
 use sealane_tests::oci::OciImage;
 use sealane_tests::oci::layer::LayerTree;
 use sealane_tests::tools::{self, ECHO_CLIENT, ECHO_SERVER, GATEWAY_API_SUITE, GoTool};
-use serde_json::Value;
 use std::time::Duration;
 
 /// The image name in the suite's manifests.
@@ -48,41 +48,13 @@ fn run_suite(test: &str, mode: &str) {
         load_echo_image(&environment).await?;
         environment.wait_for_webhook("east", "default", mode).await?;
 
-        let file = tempfile::NamedTempFile::new()?;
-        let mut suite =
-            tokio::process::Command::from(environment.command(&GATEWAY_API_SUITE.path()?.to_string_lossy())?);
-        suite.args([
-            "-test.v",
-            "-conformance-profiles=MESH-HTTP,MESH-GRPC",
-            &format!("-namespace-labels=sealane.dev/mesh={mode}"),
-        ]);
-        suite.arg(format!("-supported-features={OTHER_FEATURES},{}", EXTENDED_FEATURES.join(",")));
-        suite.args([
-            "-organization=sealane",
-            "-project=sealane",
-            "-url=https://sealane.dev",
-            "-contact=sealane",
-        ]);
-        suite.arg(concat!("-version=v", env!("CARGO_PKG_VERSION")));
-        suite.arg(format!("-report-output={}", file.path().display())).kill_on_drop(true);
-        let output =
-            tokio::time::timeout(SUITE_TIMEOUT, suite.output()).await.context("the suite timed out")??;
-        let log = String::from_utf8_lossy(&output.stdout);
-        ensure!(output.status.success(), "{log}\n{}", String::from_utf8_lossy(&output.stderr));
-
-        // A skipped test does not fail the suite, so count the passed ones.
-        let passed: Vec<&str> =
-            log.lines().filter(|line| line.starts_with("    --- PASS: TestConformance/Mesh")).collect();
-        let report = std::fs::read_to_string(&file)?;
-        eprintln!("{}\n{report}", passed.join("\n"));
-        ensure!(passed.len() == MESH_TESTS, "{} tests passed:\n{log}", passed.len());
-        let report: Value = serde_saphyr::from_str(&report)?;
-        let http = report["profiles"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .find(|profile| profile["name"] == "MESH-HTTP");
-        let extended = &http.context("the report has no profile MESH-HTTP")?["extended"];
+        let labels = format!("-namespace-labels=sealane.dev/mesh={mode}");
+        let features = format!("-supported-features={OTHER_FEATURES},{}", EXTENDED_FEATURES.join(","));
+        let options = ["-conformance-profiles=MESH-HTTP,MESH-GRPC", &labels, &features];
+        let result = SuiteRun::of(&environment, &options, SUITE_TIMEOUT).await?;
+        let passed = result.log.matches("\n    --- PASS: TestConformance/Mesh").count();
+        ensure!(passed == MESH_TESTS, "{passed} tests passed:\n{}", result.log);
+        let extended = &result.profile("MESH-HTTP")?["extended"];
         ensure!(extended["result"] == "success" && extended["unsupportedFeatures"].is_null(), "{extended}");
         Ok(())
     });
@@ -104,7 +76,5 @@ async fn load_echo_image(environment: &Environment) -> Result<()> {
         layers: vec![files.into()],
         ..OciImage::default()
     };
-    let archive = tempfile::NamedTempFile::new()?;
-    image.write(archive.path())?;
-    environment.load(archive.path()).await.map(drop)
+    load_image(environment, image).await
 }

@@ -1,6 +1,7 @@
-//! Runs h2spec against the calling sidecar, with an HTTP/2 server behind a gateway and a sidecar.
+//! Runs h2spec against the calling sidecar and against an ingress, with a server behind a gateway and a sidecar.
 
 use anyhow::{Result, ensure};
+use sealane_demo::harness::ingress::{HTTPS_PORT, LocalIngress};
 use sealane_lab::fixtures::http_mesh as fixture;
 use sealane_tests::third_party::h2spec::H2spec;
 use sealane_tests::{in_lab, skip, tools};
@@ -39,6 +40,8 @@ fn calling_sidecar_passes_h2spec() -> Result<()> {
         fixture::export(&west, "echo")?;
         let caller = east.pod("caller")?;
         check_cases(&h2spec, fixture::wait_until_callable(caller, "echo").await?).await?;
+        let ingress = LocalIngress::start(&east, lab.address(east.spec().block, 200), "echo").await?;
+        h2spec.check_tls_server(ingress.socket(HTTPS_PORT), FRAME_TIMEOUT).await?;
         fixture::check_requests_counted(caller, MIN_COUNTED_REQUESTS).await
     });
     Ok(())

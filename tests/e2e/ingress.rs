@@ -1,0 +1,79 @@
+//! Tests a Gateway from its manifests to an HTTPS client. Its backends are in another network.
+
+use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::http::{self, Greeting, KeepAliveConnection};
+use sealane_demo::harness::ingress::{self, HEALTH_PORT, HOST, HTTP_PORT, HTTPS_PORT, LocalIngress};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalPodSpec, wait};
+use sealane_lab::fixtures::canary::{export_versions, open_meter};
+use sealane_lab::{WAIT_TIMEOUT, in_lab};
+
+/// Its name sorts before that of the Gateway's first route, so it wins.
+const CANARY: &str = "apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: canary, namespace: shop}
+spec:
+  parentRefs: [{name: public}, {group: multicluster.x-k8s.io, kind: ServiceImport, name: cart}]
+  rules:
+  - backendRefs: [{group: multicluster.x-k8s.io, kind: ServiceImport, name: cart-v2, port: 80}]
+";
+
+async fn responder(connection: &mut KeepAliveConnection) -> Result<String> {
+    Ok(connection.get_with_marker("ingress").await?.json::<Greeting>()?.name)
+}
+
+async fn wait_for_output(federation: &LocalFederation, command: &[&str], text: &str) -> Result<()> {
+    wait::until_true(&format!("sealane {command:?} prints {text}"), WAIT_TIMEOUT, async || {
+        let output = federation.sealane(command).await.unwrap_or_else(|error| format!("{error:#}"));
+        ensure!(output.contains(text), "{output}");
+        Ok(true)
+    })
+    .await
+    .map(drop)
+}
+
+#[test]
+fn a_gateway_follows_its_routes_and_certificates() {
+    in_lab(async |lab| {
+        let federation = LocalFederation::of(lab, 1).await?;
+        let enrol = |name, block| LabCluster::enrol(&federation, lab, LabClusterSpec::new(name, block));
+        let (mut east, mut west) = tokio::try_join!(enrol("east", 1), enrol("west", 3))?;
+        let client = LocalPodSpec::client("client", "client", lab.address(8, 100), 15_008);
+        let client = client.meshed().calling("cart", 80, 18_001);
+        tokio::try_join!(east.start_pod(client), export_versions(lab, &mut west))?;
+        let mut inside = open_meter(east.pod("client")?.calls("shop/cart:80")?).await?;
+        let mut gateway = LocalIngress::start(&east, lab.address(8, 101), "cart").await?;
+        let mut outside = open_meter(gateway.socket(HTTP_PORT)).await?;
+        let mut open = gateway.connect().await?;
+        ensure!(responder(&mut open).await? == "west/cart-v1");
+
+        east.apply("canary", CANARY)?;
+        inside.wait_for_share("west/cart-v2", 100).await?;
+        outside.wait_for_share("west/cart-v2", 100).await?;
+
+        gateway.renew_certificate(&east)?;
+        let is_renewed = async || gateway.connect().await.map(|_| true);
+        wait::until_true("the new certificate is served", WAIT_TIMEOUT, is_renewed).await?;
+        ensure!(responder(&mut open).await? == "west/cart-v2", "the open connection still works");
+
+        let url = format!("https://{HOST}:{HTTPS_PORT}/");
+        wait_for_output(&federation, &["explain", &url], "shop/canary").await?;
+        east.apply(ingress::SECRET_MANIFEST, &ingress::secret("truncated", "truncated"))?;
+        wait_for_output(&federation, &["status"], "shop/shop-tls").await?;
+        gateway.connect().await.context("a bad renewal keeps the last good certificate")?;
+
+        east.kill_agent();
+        gateway.proxy.take().context("the proxy runs")?.kill();
+        gateway.run_proxy(&east, &[]).await?;
+        ensure!(responder(&mut gateway.connect().await?).await? == "west/cart-v2", "without the agent");
+
+        east.remove(ingress::SECRET_MANIFEST)?;
+        let health = async || http::get(gateway.socket(HEALTH_PORT), &format!("/healthz?host={HOST}")).await;
+        ensure!(health().await?.status == 200);
+        east.start_agent().await?;
+        let is_removed = async || Ok(gateway.connect().await.is_err());
+        wait::until_true("the deleted certificate is removed", WAIT_TIMEOUT, is_removed).await?;
+        ensure!(http::get(gateway.socket(HTTP_PORT), "/").await?.status == 200, "the other listener works");
+        ensure!(health().await?.status == 503);
+        Ok(())
+    });
+}
