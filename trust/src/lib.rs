@@ -22,6 +22,7 @@ pub mod spiffe_bundle;
 pub mod svid;
 pub mod tls;
 pub mod verify;
+pub mod web_certificate;
 
 pub use rustls;
 pub use rustls_pki_types::CertificateDer;
