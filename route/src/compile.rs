@@ -6,6 +6,7 @@ use crate::matches::RequestMatch;
 use crate::object::{BackendRef, ObjectContent, ObjectKey, ParentRef, RoutingObject, Target};
 use crate::policy::TrafficPolicySpec;
 use crate::table::{ActivePolicy, Backend, InvalidBackend, PortRoutes, Routing, Rule};
+use crate::validation::SpecError;
 use sealane_core::model::service::{Port, Protocol};
 use std::collections::BTreeMap;
 
@@ -36,14 +37,28 @@ impl RouteCondition {
         RouteCondition { kind: "ResolvedRefs", ..RouteCondition::rejected(reason, message) }
     }
 
-    fn holds(kind: &'static str, message: String) -> Self {
+    /// The condition `Accepted=False` of an object with an invalid field.
+    #[must_use]
+    pub fn invalid(error: &SpecError) -> Self {
+        RouteCondition::rejected(
+            if error.is_incompatible { "IncompatibleFilters" } else { "UnsupportedValue" },
+            error,
+        )
+    }
+
+    /// A true condition whose reason is its type.
+    #[must_use]
+    pub fn holds(kind: &'static str, message: String) -> Self {
         RouteCondition { kind, is_true: true, reason: kind, message }
     }
 
     /// Whether the condition reports a fault.
     #[must_use]
     pub fn is_problem(&self) -> bool {
-        self.is_true == (self.kind == "PartiallyInvalid")
+        match self.kind {
+            "PartiallyInvalid" | "Conflicted" => self.is_true,
+            _ => !self.is_true,
+        }
     }
 }
 
@@ -90,26 +105,33 @@ pub fn compile<'a>(
                 Ok(ObjectContent::Policy(spec)) => {
                     merger.add_policy(object, spec, select_ports(object, reference, ports)?)
                 }
-                Err(error) if error.is_incompatible => {
-                    Err(RouteCondition::rejected("IncompatibleFilters", error))
-                }
-                Err(error) => Err(RouteCondition::rejected("UnsupportedValue", error)),
+                Err(error) => Err(RouteCondition::invalid(error)),
             });
-            let dropped = object.dropped.first().filter(|_| accepted.is_ok()).map(|error| RouteCondition {
-                reason: "UnsupportedValue",
-                ..RouteCondition::holds("PartiallyInvalid", format!("Dropped Rule: {error}"))
-            });
-            let accepted = accepted
-                .map_or_else(|rejected| rejected, |message| RouteCondition::holds("Accepted", message));
-            let conditions = [accepted].into_iter().chain(resolved.clone()).chain(dropped).collect();
+            let conditions = parent_conditions(object, accepted, resolved.clone());
             statuses.push(ParentStatus { object: object.meta.key.clone(), parent: index, conditions });
         }
     }
     CompiledRouting { routing: merger.routing, statuses }
 }
 
+/// The conditions of an object for one parent. `accepted` is the message of `Accepted`, or the refusal.
+#[must_use]
+pub fn parent_conditions(
+    object: &RoutingObject,
+    accepted: Result<String, RouteCondition>,
+    resolved: Option<RouteCondition>,
+) -> Vec<RouteCondition> {
+    let dropped = object.dropped.first().filter(|_| accepted.is_ok()).map(|error| RouteCondition {
+        reason: "UnsupportedValue",
+        ..RouteCondition::holds("PartiallyInvalid", format!("Dropped Rule: {error}"))
+    });
+    let accepted =
+        accepted.map_or_else(|rejected| rejected, |message| RouteCondition::holds("Accepted", message));
+    [accepted].into_iter().chain(resolved).chain(dropped).collect()
+}
+
 /// Resolves the backends of a route. Returns its rules, and its condition `ResolvedRefs`.
-fn resolve_rules(
+pub fn resolve_rules(
     object: &RoutingObject,
     resolve: &impl Fn(&RoutingObject, &Target, u16) -> Result<Backend, RouteCondition>,
 ) -> (Vec<Rule<Backend>>, Option<RouteCondition>) {
@@ -191,6 +213,18 @@ fn select_ports(
     Err(RouteCondition::rejected("NoMatchingParent", format!("{} {why}", reference.target)))
 }
 
+/// Checks what would be used with one more route.
+///
+/// # Errors
+/// Returns that route's refusal.
+pub fn check_limit(used: usize, limit: usize, what: &str) -> Result<(), RouteCondition> {
+    if used > limit {
+        let message = format!("This route exceeds the limit of {limit} {what}");
+        return Err(RouteCondition::rejected("UnsupportedValue", message));
+    }
+    Ok(())
+}
+
 /// What the routes of one port use of the limits.
 #[derive(Default)]
 struct PortUsage {
@@ -218,13 +252,6 @@ impl Merger {
         let all_matches = || rules.iter().flat_map(|rule| &rule.matches);
         let (matches, regexes) =
             (all_matches().count(), all_matches().map(RequestMatch::regex_count).sum::<usize>());
-        let limit = |used: usize, limit: usize, what: &str| match used > limit {
-            true => Err(RouteCondition::rejected(
-                "UnsupportedValue",
-                format!("This route exceeds the limit of {limit} {what}"),
-            )),
-            false => Ok(()),
-        };
         let mut ports = selection.ports.clone();
         // Two references may name the same port.
         ports.retain(|port| !self.usage.entry(*port).or_default().routes.contains(key));
@@ -238,11 +265,11 @@ impl Merger {
                     format!("{winner} takes precedence on port {port}"),
                 ));
             }
-            limit(usage.matches + matches, MAX_MATCHES_PER_PORT, "matches on one port")?;
-            limit(usage.regexes + regexes, MAX_REGEXES_PER_PORT, "regular expressions on one port")?;
+            check_limit(usage.matches + matches, MAX_MATCHES_PER_PORT, "matches on one port")?;
+            check_limit(usage.regexes + regexes, MAX_REGEXES_PER_PORT, "regular expressions on one port")?;
         }
         let bytes = self.bytes + ports.len() * serde_json::to_vec(rules).map_or(0, |encoded| encoded.len());
-        limit(bytes, MAX_BYTES_PER_PARENT, "bytes in the rules of one service")?;
+        check_limit(bytes, MAX_BYTES_PER_PARENT, "bytes in the rules of one service")?;
         self.bytes = bytes;
         for port in ports {
             let usage = self.usage.entry(port).or_default();

@@ -280,7 +280,7 @@ impl RequestMatch {
     }
 
     /// The number of regular expressions.
-    pub(crate) fn regex_count(&self) -> usize {
+    pub fn regex_count(&self) -> usize {
         let path = match &self.path {
             PathMatch::Value(value) => [Some(value), None],
             PathMatch::Prefix(_) => [None, None],

@@ -1,7 +1,10 @@
 //! Parses one route or TrafficPolicy. Parsing never fails: what is invalid is recorded, so that the object gets its condition.
 
 mod filters;
+mod gateway;
 mod rules;
+
+pub use gateway::{GatewayParentRef, is_gateway_parent};
 
 use crate::kind::ObjectKind;
 use crate::limits::MAX_RULES_PER_ROUTE;
@@ -19,7 +22,7 @@ use std::sync::Arc;
 /// The annotation that makes an object travel to all importing clusters.
 pub const SCOPE_ANNOTATION: &str = "sealane.dev/scope";
 /// The API group of ServiceImports.
-const IMPORT_GROUP: &str = "multicluster.x-k8s.io";
+pub const IMPORT_GROUP: &str = "multicluster.x-k8s.io";
 /// The API group of routes.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 
@@ -53,8 +56,11 @@ pub struct ObjectMetadata {
     pub scope: Option<String>,
 }
 
-/// Deserializes the value at `field`. An error names the field inside it.
-fn read<T: DeserializeOwned>(value: &Value, field: &str) -> Result<T, SpecError> {
+/// Deserializes the value at `field`.
+///
+/// # Errors
+/// Names the invalid field inside the value.
+pub fn read<T: DeserializeOwned>(value: &Value, field: &str) -> Result<T, SpecError> {
     serde_path_to_error::deserialize(value).map_err(|error| {
         let path = if error.path().iter().len() == 0 {
             field.to_owned()
@@ -139,8 +145,12 @@ pub struct RoutingObject {
     pub meta: ObjectMetadata,
     /// The `spec` as JSON. This is what travels: each importing cluster parses it again.
     pub spec: Arc<str>,
-    /// The parents that are Services or ServiceImports. Other parents belong to other controllers.
+    /// The parents that are Services or ServiceImports.
     pub parents: Vec<ParentRef>,
+    /// The parents that are Gateways or ListenerSets, or the Gateway that a policy targets.
+    pub gateway_parents: Vec<GatewayParentRef>,
+    /// A route's `spec.hostnames`, as written.
+    pub hostnames: Vec<String>,
     /// The content, or why the object as a whole has no effect.
     pub content: Result<ObjectContent, SpecError>,
     /// Why rules were dropped.
@@ -202,7 +212,7 @@ fn parent(written: &Value, field: &str, key: &ObjectKey) -> Result<ParentRef, Sp
     Ok(ParentRef { target, port: raw.port, section_name: raw.section_name, written: written.clone() })
 }
 
-/// Whether an entry of `parentRefs` names a Service or a ServiceImport. Other parents belong to other controllers.
+/// Whether an entry of `parentRefs` names a Service or a ServiceImport.
 #[must_use]
 pub fn is_mesh_parent(parent: &Value) -> bool {
     matches!(parent["kind"].as_str(), Some("Service" | "ServiceImport"))
@@ -210,7 +220,8 @@ pub fn is_mesh_parent(parent: &Value) -> bool {
 
 /// Removes the fields that are `null`, as an API server does. In YAML, a key without a value is `null`.
 /// `{weight:0}`, which lacks a space, is such a key too. It stays, so that it is reported as an unknown field.
-fn without_nulls(value: &Value) -> Value {
+#[must_use]
+pub fn without_nulls(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
             let fields = fields.iter().filter(|(name, value)| !value.is_null() || name.contains(':'));
@@ -227,26 +238,47 @@ impl RoutingObject {
     pub fn parse(meta: ObjectMetadata, spec: &Value) -> Self {
         let (spec, key) = (without_nulls(spec), &meta.key);
         let (mut parents, mut dropped, mut ignored_parents) = (Vec::new(), Vec::new(), Vec::new());
-        let content = if key.kind == ObjectKind::TrafficPolicy {
+        let mut gateway_parents = Vec::new();
+        let is_policy = key.kind == ObjectKind::TrafficPolicy;
+        let content = if is_policy && spec["targetRef"]["kind"] == "Gateway" {
+            gateway::parent(&spec["targetRef"], "spec.targetRef", key).and_then(|target| {
+                gateway_parents.push(target);
+                parse_gateway_policy(spec.clone(), &gateway_parents[0], key)
+            })
+        } else if is_policy {
             parent(&spec["targetRef"], "spec.targetRef", key).and_then(|target| {
                 parents.push(target);
                 parse_policy(spec.clone(), &parents[0])
             })
         } else {
             for (at, written) in spec["parentRefs"].as_array().into_iter().flatten().enumerate() {
-                if is_mesh_parent(written) {
-                    match parent(written, &format!("spec.parentRefs[{at}]"), key) {
-                        Ok(parent) => parents.push(parent),
-                        Err(error) => ignored_parents.push(error),
-                    }
-                }
+                let field = format!("spec.parentRefs[{at}]");
+                let added = if is_mesh_parent(written) {
+                    parent(written, &field, key).map(|parent| parents.push(parent))
+                } else if is_gateway_parent(written) {
+                    gateway::parent(written, &field, key).map(|parent| gateway_parents.push(parent))
+                } else {
+                    continue;
+                };
+                ignored_parents.extend(added.err());
             }
             parse_route(&spec, key, &mut dropped)
         };
         let is_scope = matches!(meta.scope.as_deref(), None | Some("cluster" | "federation"));
         let field = format!("metadata.annotations[{SCOPE_ANNOTATION}]");
         let content = ensure(is_scope, &field, "must be cluster or federation").and(content);
-        RoutingObject { meta, spec: spec.to_string().into(), parents, content, dropped, ignored_parents }
+        // Host names of a wrong type are an error in `content`.
+        let hostnames = Vec::<String>::deserialize(&spec["hostnames"]).unwrap_or_default();
+        RoutingObject {
+            meta,
+            spec: spec.to_string().into(),
+            parents,
+            gateway_parents,
+            hostnames,
+            content,
+            dropped,
+            ignored_parents,
+        }
     }
 
     /// Whether the object asks to travel to all importing clusters.
@@ -279,10 +311,32 @@ impl RoutingObject {
     }
 }
 
-fn parse_policy(mut spec: Value, parent: &ParentRef) -> Result<ObjectContent, SpecError> {
+fn policy_settings(mut spec: Value) -> Result<TrafficPolicySpec, SpecError> {
     spec.as_object_mut().map(|fields| fields.remove("targetRef"));
     let policy: TrafficPolicySpec = read(&spec, "spec")?;
     policy.validate()?;
+    Ok(policy)
+}
+
+fn parse_gateway_policy(
+    spec: Value,
+    target: &GatewayParentRef,
+    key: &ObjectKey,
+) -> Result<ObjectContent, SpecError> {
+    let field = "spec.targetRef";
+    ensure(is_gateway_parent(&target.written), field, format!("a Gateway needs group: {GATEWAY_GROUP}"))?;
+    ensure(target.namespace == key.namespace.as_str(), field, "must be in the policy's own namespace")?;
+    let is_whole = target.port.is_none() && target.section_name.is_none();
+    ensure(is_whole, field, "the policy applies to all listeners of a Gateway: remove port and sectionName")?;
+    for (name, _) in spec.as_object().into_iter().flatten() {
+        let reason = "a policy for a Gateway takes only rateLimit: put this in the backend's policy";
+        ensure(matches!(name.as_str(), "targetRef" | "rateLimit"), &format!("spec.{name}"), reason)?;
+    }
+    Ok(ObjectContent::Policy(Box::new(policy_settings(spec)?)))
+}
+
+fn parse_policy(spec: Value, parent: &ParentRef) -> Result<ObjectContent, SpecError> {
+    let policy = policy_settings(spec)?;
     let has_clusters = parent.target.kind == TargetKind::Import || !policy.orders_clusters();
     ensure(has_clusters, "spec.targetRef", "clusters and spillBelowHealthyPercent need a ServiceImport")?;
     let has_port = parent.port.is_some() || parent.section_name.is_some();

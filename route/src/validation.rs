@@ -15,12 +15,17 @@ pub struct SpecError {
 }
 
 impl SpecError {
-    pub(crate) fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
+    /// An error in `field`.
+    pub fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
         SpecError { field: field.into(), reason: reason.to_string(), is_incompatible: false }
     }
 }
 
-pub(crate) fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Result<(), SpecError> {
+/// Checks a condition on a field.
+///
+/// # Errors
+/// Fails with `reason` unless the condition holds.
+pub fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Result<(), SpecError> {
     if holds { Ok(()) } else { Err(SpecError::new(field, reason)) }
 }
 
