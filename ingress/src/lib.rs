@@ -6,5 +6,7 @@
 
 pub mod config;
 pub mod hostname;
+pub mod path;
+pub mod request;
 pub mod router;
 pub mod settings;

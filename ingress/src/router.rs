@@ -1,8 +1,9 @@
 //! Finds the listener of a connection or a request, and the routes of its host name.
 
-use crate::config::{Listener, VirtualHost, VirtualHostKey};
+use crate::config::{Listener, ListenerProtocol, VirtualHost, VirtualHostKey};
 use crate::hostname::HostMap;
-use sealane_route::matcher::RouteMatcher;
+use sealane_route::matcher::{MatchedRule, RouteMatcher};
+use sealane_route::matches::RouteRequest;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -28,6 +29,37 @@ impl ListenerRoutes {
     pub fn tables<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<RouteMatcher>> {
         self.hosts.matching(host).flat_map(|tables| tables.iter())
     }
+}
+
+/// What a request was sent to.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestAddress<'a> {
+    /// The listener's port.
+    pub port: u16,
+    /// The name of the listener that made the TLS handshake; `None` in plaintext.
+    pub tls_listener: Option<&'a str>,
+    /// The request's normalized host name.
+    pub host: &'a str,
+}
+
+/// Where a request goes.
+#[derive(Debug, Clone, Copy)]
+pub enum Decision<'a> {
+    /// No listener owns the host name: 404.
+    NoListener,
+    /// This listener owns the host name, but the connection was not made with it: 421.
+    Misdirected(&'a ListenerRoutes),
+    /// No rule of this listener matches: 404.
+    NoRule(&'a ListenerRoutes),
+    /// A rule matches.
+    Rule {
+        /// The listener.
+        listener: &'a ListenerRoutes,
+        /// The table that has the rule.
+        table: &'a Arc<RouteMatcher>,
+        /// The rule.
+        matched: MatchedRule<'a>,
+    },
 }
 
 /// The listeners and routes of one Gateway.
@@ -59,5 +91,22 @@ impl Router {
     #[must_use]
     pub fn listener(&self, port: u16, host: &str) -> Option<&ListenerRoutes> {
         self.ports.get(&port)?.matching(host).next()
+    }
+
+    /// Finds the rule for a [normalized](crate::request::NormalizedRequest) request.
+    pub fn decide(&self, to: RequestAddress<'_>, request: &impl RouteRequest) -> Decision<'_> {
+        let Some(listener) = self.listener(to.port, to.host) else { return Decision::NoListener };
+        let Listener { name, protocol, .. } = &listener.listener;
+        let is_own_connection = match to.tls_listener {
+            Some(connected) => *protocol == ListenerProtocol::Https && connected == name,
+            None => *protocol == ListenerProtocol::Http,
+        };
+        if !is_own_connection {
+            return Decision::Misdirected(listener);
+        }
+        listener
+            .tables(to.host)
+            .find_map(|table| Some(Decision::Rule { listener, table, matched: table.find(request)? }))
+            .unwrap_or(Decision::NoRule(listener))
     }
 }

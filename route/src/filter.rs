@@ -146,10 +146,24 @@ pub struct Redirect {
     pub status_code: Option<u16>,
 }
 
+/// The scheme and the port to which a client has connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DialledOrigin {
+    /// `http` or `https`.
+    pub scheme: &'static str,
+    /// The port of the Service, or of the Gateway's listener.
+    pub port: u16,
+}
+
 impl Redirect {
-    /// The `Location` for a request to `dialled_port`. Without any host, it is only a path.
+    /// The `Location` for a request. Without any host, it is only a path.
     #[must_use]
-    pub fn location(&self, matched: &PathMatch, request: &impl RouteRequest, dialled_port: u16) -> Vec<u8> {
+    pub fn location(
+        &self,
+        matched: &PathMatch,
+        request: &impl RouteRequest,
+        dialled: DialledOrigin,
+    ) -> Vec<u8> {
         let target =
             self.path.as_ref().map_or_else(|| request.target().to_vec(), |path| path.apply(matched, request));
         let authority = request.header("host").unwrap_or_default();
@@ -159,9 +173,9 @@ impl Redirect {
         if host.is_empty() {
             return target;
         }
-        let scheme = self.scheme.as_deref().unwrap_or("http");
+        let scheme = self.scheme.as_deref().unwrap_or(dialled.scheme);
         let scheme_port = if scheme == "https" { 443 } else { 80 };
-        let port = self.port.unwrap_or(if self.scheme.is_some() { scheme_port } else { dialled_port });
+        let port = self.port.unwrap_or(if self.scheme.is_some() { scheme_port } else { dialled.port });
         let port = if port == scheme_port { String::new() } else { format!(":{port}") };
         [scheme.as_bytes(), b"://", host, port.as_bytes(), &target].concat()
     }

@@ -7,7 +7,8 @@ fn location(redirect: &str, prefix: &str, text: &str) -> String {
     let route = http(&format!("{{matches: [{{path: {{value: {prefix}}}}}], filters: [{filter}]}}"));
     let rule = &route.rules()[0];
     let redirect = rule.filters.redirect.as_ref().unwrap();
-    String::from_utf8(redirect.location(&rule.matches[0].path, &request(text), 8080)).unwrap()
+    let dialled = crate::filter::DialledOrigin { scheme: "http", port: 8080 };
+    String::from_utf8(redirect.location(&rule.matches[0].path, &request(text), dialled)).unwrap()
 }
 
 #[test]

@@ -15,7 +15,7 @@ use sealane_http::{
     FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse, ProxyError,
     ProxyErrorKind, RequestFilter, RequestPlan,
 };
-use sealane_route::filter::{CorsDecision, Filters, HeaderModifier, Redirect};
+use sealane_route::filter::{CorsDecision, DialledOrigin, Filters, HeaderModifier, Redirect};
 use sealane_route::kind::ObjectKind;
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
@@ -203,13 +203,14 @@ impl RouteDecision {
         }
         if let Some(redirect) = &filters.redirect {
             let status = redirect.status_code.and_then(|code| StatusCode::from_u16(code).ok());
-            let location = redirect.location(&matched.path, request, routing.port);
+            let dialled = DialledOrigin { scheme: "http", port: routing.port };
+            let location = redirect.location(&matched.path, request, dialled);
             // Clients follow the other statuses with GET, which may match another rule.
             let keeps_method = request.method() == b"GET" || matches!(redirect.status_code, Some(307 | 308));
             let unchanged =
                 Redirect { scheme: None, hostname: None, port: None, path: None, status_code: None };
             self.is_redirect_loop =
-                keeps_method && location == unchanged.location(&matched.path, request, routing.port);
+                keeps_method && location == unchanged.location(&matched.path, request, dialled);
             self.plan().response_edits.push(HeaderEdit::set("Location", location));
             self.response = Some(LocalResponse::Empty(status.unwrap_or(StatusCode::FOUND)));
         }
