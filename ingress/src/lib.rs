@@ -5,8 +5,9 @@
 //! Invariant: no I/O, clock or randomness.
 
 pub mod config;
-pub mod hostname;
 pub mod path;
 pub mod request;
 pub mod router;
 pub mod settings;
+
+pub use sealane_route::hostname;

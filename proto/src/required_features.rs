@@ -36,6 +36,9 @@ pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
         clusters: _,
         namespaces: _,
         ports: _,
+        // Only an ingress gets these two, and every ingress knows them.
+        hosts: _,
+        addresses: _,
         methods,
         paths,
         token,

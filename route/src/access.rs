@@ -1,10 +1,11 @@
 //! AccessPolicies: the one model that the agent, the proxy and the CLI share.
 //!
-//! An [`AccessTable`] holds the policies of one pod, and decides about its connections and requests.
+//! An [`AccessTable`] holds the policies of one pod or one Gateway, and decides about its connections and requests.
 
 mod authorizer;
 mod capture;
 mod denial;
+mod outside;
 mod overlap;
 mod path;
 mod prediction;
@@ -20,6 +21,6 @@ pub use overlap::RuleOverlap;
 pub use path::{PathPattern, PathPatternError, RequestPath};
 pub use prediction::AccessRestriction;
 pub use request::{AuthorizerCall, RequestDecision, RequestRules};
-pub use rule::{AccessRule, CallerIdentity, RuleAction, is_method, matches_foreign_identity};
+pub use rule::{AccessRule, CallerIdentity, OutsideClient, RuleAction, is_method, matches_foreign_identity};
 pub use table::{AccessDecision, AccessPolicy, AccessTable, PolicyMode};
 pub use token::{Claims, TokenError, TokenRule};

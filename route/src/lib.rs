@@ -11,6 +11,7 @@ pub mod describe;
 pub mod duration;
 pub mod filter;
 pub mod findings;
+pub mod hostname;
 pub mod kind;
 pub mod limits;
 pub mod matcher;

@@ -163,7 +163,7 @@ pub struct CircuitBreaker {
 pub struct RateLimit {
     /// The limit for all callers together.
     pub requests_per_second: Option<u32>,
-    /// The limit for each caller's identity.
+    /// The limit for each caller's identity. A Gateway counts by client address.
     pub per_caller: Option<u32>,
 }
 

@@ -5,6 +5,8 @@
 use super::path::PathPattern;
 use super::rule::{AccessRule, matches_identity, namespace_of};
 use super::table::AccessPolicy;
+use crate::hostname::HostPattern;
+use sealane_core::net::cidr::Cidr;
 
 /// The most pairs of list items that one search compares. The agent holds a lock meanwhile, and tenants write the lists.
 const MAX_COMPARISONS: usize = 1 << 18;
@@ -85,6 +87,8 @@ impl AccessRule {
             + self.identities.len()
             + self.clusters.len()
             + self.namespaces.len()
+            + self.hosts.len()
+            + self.addresses.len()
             + self.ports.len()
     }
 
@@ -92,6 +96,8 @@ impl AccessRule {
     fn shares_caller_and_port(&self, other: &AccessRule) -> bool {
         let (own, others) = (self.identities_in(&other.namespaces), other.identities_in(&self.namespaces));
         intersect(&self.ports, &other.ports)
+            && intersect_by(&self.hosts, &other.hosts, HostPattern::intersects)
+            && intersect_by(&self.addresses, &other.addresses, Cidr::overlaps)
             && intersect(&self.clusters, &other.clusters)
             && intersect(&self.namespaces, &other.namespaces)
             && own.iter().any(|one| others.iter().any(|another| patterns_intersect(one, another)))
@@ -120,7 +126,11 @@ fn covers<T>(wide: &[T], narrow: &[T], item_covers: impl Fn(&T, &T) -> bool) -> 
 
 /// Whether two lists of a rule match a common value. An empty list matches all.
 fn intersect<T: PartialEq>(one: &[T], other: &[T]) -> bool {
-    one.is_empty() || other.is_empty() || one.iter().any(|item| other.contains(item))
+    intersect_by(one, other, T::eq)
+}
+
+fn intersect_by<T>(one: &[T], other: &[T], items_intersect: impl Fn(&T, &T) -> bool) -> bool {
+    one.is_empty() || other.is_empty() || one.iter().any(|a| other.iter().any(|b| items_intersect(a, b)))
 }
 
 /// Whether some identity matches both patterns.

@@ -1,9 +1,14 @@
 //! Predicts a proxy's decision from a description of a request. It verifies no token, and asks no authorizer.
 
-use super::{AccessDecision, AccessTable, CallerIdentity, Denial, PolicyMode, TokenError};
+use super::{
+    AccessDecision, AccessTable, CallerIdentity, Denial, OutsideClient, PolicyMode, RequestRules, TokenError,
+};
 use crate::matches::{DescribedRequest, RouteRequest};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeSet;
+
+/// With more address ranges than this, a prediction assumes that the address matters.
+const MAX_COMPARED_RANGES: usize = 256;
 
 /// One thing that a pod's policies would do to a caller's traffic, other than to allow it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,7 +19,7 @@ pub enum AccessRestriction {
     NeedsToken(Denial, BTreeSet<String>),
     /// A policy asks this authorizer.
     NeedsAuthorizer(Denial, ServiceKey),
-    /// No request was described, and the policies may deny some requests.
+    /// No request or no client address was described, and the policies may deny some requests.
     DependsOnRequest,
     /// An audit policy would deny it if it were enforced.
     Audited(Denial),
@@ -41,12 +46,47 @@ impl AccessTable {
             found.extend(rules.restricts_caller().then_some(AccessRestriction::DependsOnRequest));
             return found;
         };
-        let with_token = rules.decide(request.method(), request.path(), |_| Ok(()));
+        rules.predict(request, found)
+    }
+
+    /// The restrictions of a Gateway's policies on a request with a normalized path.
+    #[must_use]
+    pub fn predict_outside(
+        &self,
+        client: &OutsideClient,
+        port: u16,
+        request: &DescribedRequest,
+    ) -> BTreeSet<AccessRestriction> {
+        let predict = |address| {
+            let rules =
+                self.outside_request_rules(&OutsideClient { address, host: client.host.clone() }, port);
+            rules.map(|rules| rules.predict(request, BTreeSet::new())).unwrap_or_default()
+        };
+        let found = predict(client.address);
+        let rules = self.policies().iter().flat_map(|policy| &policy.rules);
+        let ranges =
+            rules.flat_map(|rule| rule.exceptions().iter().chain([rule])).flat_map(|rule| &rule.addresses);
+        let depends_on_address = client.address.is_none()
+            && ranges
+                .enumerate()
+                .any(|(at, range)| at >= MAX_COMPARED_RANGES || predict(Some(range.network())) != found);
+        if depends_on_address { [AccessRestriction::DependsOnRequest].into() } else { found }
+    }
+}
+
+impl RequestRules {
+    /// Adds the restrictions on a request to those on its connection.
+    fn predict(
+        &self,
+        request: &DescribedRequest,
+        mut found: BTreeSet<AccessRestriction>,
+    ) -> BTreeSet<AccessRestriction> {
+        let with_token = self.decide(request.method(), request.path(), |_| Ok(()));
         if !with_token.denied.is_empty() {
             return with_token.denied.into_iter().map(AccessRestriction::Denied).collect();
         }
         let mut issuers = BTreeSet::new();
-        let without = rules.decide(request.method(), request.path(), |rule| {
+        let without = self.decide(request.method(), request.path(), |rule| {
             issuers.insert(rule.issuer.clone());
             Err(TokenError::Missing)
         });

@@ -5,7 +5,7 @@
 use super::authorizer::Authorizer;
 use super::denial::{Denial, DenialCause};
 use super::path::{NameMask, RequestPath};
-use super::rule::{AccessRule, CallerIdentity};
+use super::rule::{AccessRule, Caller, CallerIdentity, OutsideClient};
 use super::table::{AccessTable, PolicyMode, RuleIndex};
 use super::token::{TokenError, TokenRule};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 pub struct RequestRules {
     table: AccessTable,
     caller: Option<CallerIdentity>,
+    outside: Option<OutsideClient>,
     port: u16,
     denies: SelectedRules,
     /// The mode of the allow rules; `None` if none of them checks this port's requests.
@@ -82,26 +83,45 @@ impl AccessTable {
     #[must_use]
     pub fn request_rules(&self, caller: Option<&CallerIdentity>, port: u16) -> Option<RequestRules> {
         self.request_mode(port)?;
-        let denies = self.deny_rules().filter(|(_, rule)| rule.is_http() && rule.denies(caller, port));
+        Some(self.select_rules(caller.into(), port))
+    }
+
+    pub(super) fn select_rules(&self, caller: Caller<'_>, port: u16) -> RequestRules {
+        // The host and the forwarded address can differ between the requests of one connection to a Gateway.
+        let checks_all = caller.outside.is_some();
+        let denies =
+            self.deny_rules().filter(|(_, rule)| (checks_all || rule.is_http()) && rule.denies(caller, port));
         let mut allows: Vec<_> = self.allow_rules().filter(|(_, rule)| rule.allows(caller, port)).collect();
         // The sort is stable, so the authorizers of one policy keep their order.
         allows.sort_by_key(|(index, rule)| match &rule.authorizer {
             None => (None, rule.token.is_some()),
             Some(authorizer) => (Some((authorizer.policy_created, &self.policy(*index).name)), false),
         });
-        let checks_port = self.allow_rules().any(|(_, rule)| rule.checks_requests(port));
-        Some(RequestRules {
+        let checks_port = checks_all || self.allow_rules().any(|(_, rule)| rule.checks_requests(port));
+        RequestRules {
             table: self.clone(),
-            caller: caller.cloned(),
+            caller: caller.identity.cloned(),
+            outside: caller.outside.cloned(),
             port,
             denies: denies.collect(),
             allow_mode: self.allow_mode().filter(|_| checks_port),
             allows: allows.into_iter().collect(),
-        })
+        }
     }
 }
 
 impl RequestRules {
+    fn caller(&self) -> Caller<'_> {
+        Caller { identity: self.caller.as_ref(), outside: self.outside.as_ref() }
+    }
+
+    /// Decides about a CORS preflight that the proxy answers itself. Browsers send it without credentials, so it passes unless the
+    /// rules refuse the client as such.
+    #[must_use]
+    pub fn decide_preflight(&self) -> RequestDecision {
+        self.table.decide_caller(self.caller(), self.port)
+    }
+
     /// Whether an enforced rule may refuse some request of the caller.
     #[must_use]
     pub fn restricts_caller(&self) -> bool {
@@ -139,8 +159,7 @@ impl RequestRules {
         {
             let exceptions =
                 rule.exceptions().iter().map(|exception| ((), exception)).filter(|(_, exception)| {
-                    exception.allows(self.caller.as_ref(), self.port)
-                        && exception.allows_request(method, &path)
+                    exception.allows(self.caller(), self.port) && exception.allows_request(method, &path)
                 });
             if let Err(closest) = first_with_valid_token(exceptions, &mut check_token) {
                 let cause = closest.map_or(DenialCause::DenyRule, |(_, error)| DenialCause::Token(error));

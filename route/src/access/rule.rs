@@ -6,8 +6,11 @@
 use super::authorizer::Authorizer;
 use super::path::{NameMask, PathPattern, RequestPath};
 use super::token::TokenRule;
+use crate::hostname::HostPattern;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
+use sealane_core::net::cidr::Cidr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The longest method, in bytes.
@@ -24,7 +27,11 @@ pub struct AccessRule {
     pub clusters: Vec<String>,
     /// The caller namespaces that the rule matches, whether proven by the caller or attested by a gateway.
     pub namespaces: Vec<String>,
-    /// The pod's ports that the rule matches.
+    /// For a Gateway: the host names that the rule matches.
+    pub hosts: Vec<HostPattern>,
+    /// For a Gateway: the client addresses that the rule matches.
+    pub addresses: Vec<Cidr>,
+    /// The ports of the pod or the Gateway that the rule matches.
     pub ports: Vec<u16>,
     /// The methods that the rule matches. Like `paths`, they do not decide about a connection.
     pub methods: Vec<String>,
@@ -90,6 +97,34 @@ impl CallerIdentity {
     }
 }
 
+/// A client of a Gateway's listener. It has no identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutsideClient {
+    /// The client's address. Only a prediction can lack it.
+    pub address: Option<IpAddr>,
+    /// The request's host or the connection's server name, in lower case, without a port or a final dot. Empty if there is none.
+    pub host: String,
+}
+
+/// What is known about a caller. Of a pod's plaintext caller, nothing is.
+#[derive(Clone, Copy)]
+pub(super) struct Caller<'a> {
+    pub(super) identity: Option<&'a CallerIdentity>,
+    pub(super) outside: Option<&'a OutsideClient>,
+}
+
+impl<'a> From<Option<&'a CallerIdentity>> for Caller<'a> {
+    fn from(identity: Option<&'a CallerIdentity>) -> Self {
+        Caller { identity, outside: None }
+    }
+}
+
+impl<'a> From<&'a OutsideClient> for Caller<'a> {
+    fn from(client: &'a OutsideClient) -> Self {
+        Caller { identity: None, outside: Some(client) }
+    }
+}
+
 impl AccessRule {
     /// The rule for all calls of these identities.
     #[must_use]
@@ -124,7 +159,8 @@ impl AccessRule {
     }
 
     /// Whether a deny rule applies to a caller's connection, or may apply to its requests.
-    pub(super) fn denies(&self, caller: Option<&CallerIdentity>, port: u16) -> bool {
+    pub(super) fn denies<'a>(&self, caller: impl Into<Caller<'a>>, port: u16) -> bool {
+        let caller: Caller<'a> = caller.into();
         let is_named = |caller: &CallerIdentity| {
             let identities = || std::iter::once(&caller.identity).chain(&caller.delegator);
             matches_any(&self.identities, |pattern| identities().any(|id| matches_identity(pattern, id)))
@@ -134,7 +170,8 @@ impl AccessRule {
                 })
         };
         self.has_port(port)
-            && caller.is_none_or(is_named)
+            && caller.identity.is_none_or(is_named)
+            && self.matches_outside(caller.outside)
             && !self
                 .exceptions()
                 .iter()
@@ -148,8 +185,12 @@ impl AccessRule {
             && matches_any(&self.paths, |pattern| pattern.may_match(path))
     }
 
-    pub(super) fn allows(&self, caller: Option<&CallerIdentity>, port: u16) -> bool {
-        let Some(caller) = caller else { return !self.names_callers() && self.has_port(port) };
+    pub(super) fn allows<'a>(&self, caller: impl Into<Caller<'a>>, port: u16) -> bool {
+        let Caller { identity, outside } = caller.into();
+        if !self.matches_outside(outside) {
+            return false;
+        }
+        let Some(caller) = identity else { return !self.names_callers() && self.has_port(port) };
         let is_named = match caller.cluster {
             Some(_) => matches_any(&self.identities, |pattern| matches_identity(pattern, &caller.identity)),
             None => self.identities.iter().any(|pattern| matches_foreign_identity(pattern, &caller.identity)),
@@ -158,6 +199,12 @@ impl AccessRule {
             && matches_any(&self.clusters, |cluster| caller.cluster.as_ref() == Some(cluster))
             && matches_any(&self.namespaces, |namespace| caller.namespace.as_ref() == Some(namespace))
             && self.has_port(port)
+    }
+
+    fn matches_outside(&self, client: Option<&OutsideClient>) -> bool {
+        let address = client.and_then(|client| client.address);
+        matches_any(&self.addresses, |range| address.is_some_and(|address| range.contains(address)))
+            && matches_any(&self.hosts, |pattern| client.is_some_and(|client| pattern.matches(&client.host)))
     }
 
     pub(super) fn allows_request(&self, method: &[u8], path: &RequestPath<'_>) -> bool {

@@ -7,7 +7,7 @@
 use super::authorizer::Authorizer;
 use super::denial::{Denial, DenialCause};
 use super::request::RequestDecision;
-use super::rule::{AccessRule, CallerIdentity};
+use super::rule::{AccessRule, Caller, CallerIdentity};
 use std::sync::Arc;
 
 /// What happens to the calls that violate a policy. The stricter mode comes first.
@@ -76,7 +76,7 @@ pub(super) struct RuleIndex {
     rule: usize,
 }
 
-/// The policies that select one pod. It is cheap to clone, and allocates nothing if it is empty.
+/// The policies that select one pod or one Gateway. It is cheap to clone, and allocates nothing if it is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AccessTable(Option<Arc<[Arc<AccessPolicy>]>>);
 
@@ -159,13 +159,18 @@ impl AccessTable {
     /// Decides about a caller's connection to a port of the pod.
     #[must_use]
     pub fn decide(&self, caller: &CallerIdentity, port: u16) -> AccessDecision {
-        let mut decision = self.apply_deny_rules(Some(caller), port);
+        AccessDecision::of(self.decide_caller(Some(caller).into(), port))
+    }
+
+    /// Applies the parts of the rules that do not depend on a request.
+    pub(super) fn decide_caller(&self, caller: Caller<'_>, port: u16) -> RequestDecision {
+        let mut decision = self.apply_deny_rules(caller, port);
         if let Some(mode) = self.allow_mode().filter(|_| decision.denied.is_empty())
-            && !self.allow_rules().any(|(_, rule)| rule.allows(Some(caller), port))
+            && !self.allow_rules().any(|(_, rule)| rule.allows(caller, port))
         {
             decision.add(mode, self.no_rule_denials());
         }
-        AccessDecision::of(decision)
+        decision
     }
 
     /// Whether allow rules match a caller, but only on other ports than this one.
@@ -179,10 +184,10 @@ impl AccessTable {
     /// Decides about a plaintext connection. Only deny rules apply to it, besides the pod's mTLS mode.
     #[must_use]
     pub fn decide_plaintext(&self, port: u16) -> AccessDecision {
-        AccessDecision::of(self.apply_deny_rules(None, port))
+        AccessDecision::of(self.apply_deny_rules(None.into(), port))
     }
 
-    fn apply_deny_rules(&self, caller: Option<&CallerIdentity>, port: u16) -> RequestDecision {
+    fn apply_deny_rules(&self, caller: Caller<'_>, port: u16) -> RequestDecision {
         let mut decision = RequestDecision::default();
         for (index, _) in self.deny_rules().filter(|(_, rule)| !rule.is_http() && rule.denies(caller, port)) {
             decision.add(self.policy(index).mode, [self.denial(index, DenialCause::DenyRule)]);

@@ -25,10 +25,15 @@ pub fn describe_access(policy: &AccessPolicy) -> Vec<String> {
 fn conditions(rule: &AccessRule) -> String {
     let token = rule.token.as_deref();
     let parts = [
-        Some(if rule.names_callers() { "callers" } else { "all callers" }.to_owned()),
+        Some(
+            if rule.names_callers() || !rule.addresses.is_empty() { "callers" } else { "all callers" }
+                .to_owned(),
+        ),
         labelled("with the identity", &rule.identities),
         labelled("of the namespace", &rule.namespaces),
         labelled("in the cluster", &rule.clusters),
+        labelled("from the address range", &rule.addresses),
+        labelled("for the host", &rule.hosts),
         labelled("on port", &rule.ports),
         labelled("for the method", &rule.methods),
         labelled("at the path", &rule.paths),

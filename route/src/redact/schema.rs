@@ -89,7 +89,7 @@ static REFERENCE: Schema =
 
 /// A rule of a route or of an AccessPolicy.
 static RULE: Schema = Object(&[
-    ("name identities clusters namespaces ports methods paths", &Public),
+    ("name identities clusters namespaces hosts addresses ports methods paths", &Public),
     ("matches", &MATCH),
     ("filters", &FILTER),
     ("backendRefs", &REFERENCE),

@@ -1,4 +1,4 @@
-//! Host names with an optional leading wildcard, as listeners and routes have them.
+//! Host names with an optional leading wildcard, as listeners, routes and access rules have them.
 
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
