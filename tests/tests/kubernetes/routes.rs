@@ -26,7 +26,7 @@ fn install_crds_args() -> Result<Vec<String>> {
     Ok(["apply", "--server-side", "--validate=false"].map(str::to_owned).into_iter().chain(files).collect())
 }
 
-/// Starts clusters with sidecar injection and the node proxy. The last one then gets Gateway API's CRDs.
+/// Starts clusters with sidecar injection, the node proxy, and Gateways in `shop`. The last one then gets Gateway API's CRDs.
 async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topology) -> Result<Environment> {
     let install_crds = install_crds_args()?;
     let plans = plan(count, topology, &[]).map_err(anyhow::Error::msg)?;
@@ -34,9 +34,17 @@ async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topolog
         Environment::running(EnvironmentDir::at(folder.as_ref())?)?
     } else {
         let values = tempfile::NamedTempFile::new()?;
-        std::fs::write(&values, json!({"agent": {"lingerSeconds": 0}, "injection": fail_closed_injection(), "nodeProxy": {"enabled": true}}).to_string())?;
+        let settings = json!({"agent": {"lingerSeconds": 0}, "injection": fail_closed_injection(),
+            "nodeProxy": {"enabled": true}, "ingress": {"namespaces": ["shop"]}});
+        std::fs::write(&values, settings.to_string())?;
         let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];
-        Environment::up_with(env_dir, &plans, &Product { values, ..Product::of_this_build().await? }).await?
+        let product = Product { values, ..Product::of_this_build().await? };
+        let environment = Environment::prepared(env_dir, &plans, &product).await?;
+        for plan in &plans {
+            environment.kubectl(&plan.name, &["create", "namespace", "shop"]).await?;
+        }
+        environment.install(&product).await?;
+        environment
     };
     let args: Vec<&str> = install_crds.iter().map(String::as_str).collect();
     environment.kubectl(&plans.last().unwrap().name, &args).await?;

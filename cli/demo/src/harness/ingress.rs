@@ -92,13 +92,21 @@ impl LocalIngress {
     /// # Errors
     /// Fails if the proxy does not present the latest certificate.
     pub async fn connect(&self) -> Result<KeepAliveConnection> {
-        let mut config = sealane_trust::tls::web_client(std::slice::from_ref(&self.certificate))?;
-        config.alpn_protocols.clear();
         let stream = TcpStream::connect(self.socket(HTTPS_PORT)).await.context("cannot connect")?;
-        let handshake = TlsConnector::from(Arc::new(config)).connect(HOST.try_into()?, stream);
-        let stream = tokio::time::timeout(http::REQUEST_TIMEOUT, handshake).await??;
-        KeepAliveConnection::over(stream, HOST.to_owned()).await
+        https_over(stream, std::slice::from_ref(&self.certificate)).await
     }
+}
+
+/// Begins HTTPS to [`HOST`] on a connection.
+///
+/// # Errors
+/// Fails if the server's certificate leads to none of the roots.
+pub async fn https_over(stream: TcpStream, roots: &[CertificateDer<'_>]) -> Result<KeepAliveConnection> {
+    let mut config = sealane_trust::tls::web_client(roots)?;
+    config.alpn_protocols.clear();
+    let handshake = TlsConnector::from(Arc::new(config)).connect(HOST.try_into()?, stream);
+    let stream = tokio::time::timeout(http::REQUEST_TIMEOUT, handshake).await??;
+    KeepAliveConnection::over(stream, HOST.to_owned()).await
 }
 
 /// The manifest of the Gateway's Secret, from two PEM texts.
@@ -112,10 +120,18 @@ pub fn secret(certificate: &str, key: &str) -> String {
     format!("{secret}\n")
 }
 
-fn write_secret(cluster: &LabCluster) -> Result<CertificateDer<'static>> {
+/// A new self-signed certificate, and the manifest of its Secret.
+///
+/// # Errors
+/// Fails if no key can be generated.
+pub fn new_certificate() -> Result<(CertificateDer<'static>, String)> {
     let pair = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
-    cluster.apply(SECRET_MANIFEST, &secret(&pair.cert.pem(), &pair.signing_key.serialize_pem()))?;
-    Ok(pair.cert.der().clone())
+    Ok((pair.cert.der().clone(), secret(&pair.cert.pem(), &pair.signing_key.serialize_pem())))
+}
+
+fn write_secret(cluster: &LabCluster) -> Result<CertificateDer<'static>> {
+    let (certificate, manifest) = new_certificate()?;
+    cluster.apply(SECRET_MANIFEST, &manifest).map(|()| certificate)
 }
 
 fn gateway_and_route(service: &str) -> String {

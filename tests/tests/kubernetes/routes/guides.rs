@@ -3,6 +3,8 @@
 
 #[path = "guides/flagger.rs"]
 mod flagger;
+#[path = "guides/gateway.rs"]
+mod gateway;
 #[path = "guides/load.rs"]
 mod load;
 #[path = "guides/moving.rs"]
@@ -44,11 +46,13 @@ fn canary_spill_over_and_ingress_work_across_networks() {
         tokio::try_join!(workloads::deploy(environment), workloads::load_nginx_image(environment))?;
         let routes = async {
             canary(environment).await.context("canary.md")?;
-            rollout_controllers(environment).await.context("rollouts.md")?;
-            ingress(environment).await.context("ingress.md")
+            rollout_controllers(environment).await.context("rollouts.md")
         };
         let (routes, policy) = tokio::join!(routes, spill_over(environment));
         routes.and(policy.context("spill-over.md"))?;
+        let mut page = GuidePage::open(environment, "ingress.md")?;
+        gateway::survives_changes(environment, &mut page).await.context("the Gateway of ingress.md")?;
+        other_ingress(environment, page).await.context("nginx of ingress.md")?;
         roles::check_reaches_an_import_from_a_worker(environment).await?;
         roles::access_rules_and_rate_limits_hold_between_all_roles(environment).await?;
         roles::a_worker_calls_a_new_import_without_an_agent(environment).await?;
@@ -127,18 +131,24 @@ async fn rollout_controllers(environment: &Environment) -> Result<()> {
     page.finish()
 }
 
-/// Calls the ingress through its node port from the other cluster. The route is the last one of `rollouts.md`.
-async fn ingress(environment: &Environment) -> Result<()> {
-    let mut page = GuidePage::open(environment, "ingress.md")?;
+/// The node port of a Service's HTTP or HTTPS port. A Gateway also has a health port.
+async fn node_port(
+    environment: &Environment,
+    cluster: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<SocketAddr> {
+    let node = ["get", "nodes", "-ojsonpath={.items[0].status.addresses[0].address}"];
+    let port = ["get", "service", name, "-n", namespace, "-ojsonpath={.spec.ports[?(@.port<1024)].nodePort}"];
+    let node = environment.kubectl(cluster, &node).await?;
+    Ok(format!("{node}:{}", environment.kubectl(cluster, &port).await?).parse()?)
+}
+
+/// Calls nginx through its node port from the other cluster. The route is the last one of `rollouts.md`.
+async fn other_ingress(environment: &Environment, mut page: GuidePage<'_>) -> Result<()> {
     page.run_through("rollout status").await?;
-    let node = environment
-        .kubectl("east", &["get", "nodes", "-ojsonpath={.items[0].status.addresses[0].address}"])
-        .await?;
-    let port = environment
-        .kubectl("east", &["get", "-ningress", "service/nginx", "-ojsonpath={.spec.ports[0].nodePort}"])
-        .await?;
-    let (outside, address) =
-        (pod(environment, "west", "stock").await?.network()?, format!("{node}:{port}").parse()?);
+    let outside = pod(environment, "west", "stock").await?.network()?;
+    let address = node_port(environment, "east", "ingress", "nginx").await?;
     until_true("the ingress responds", POD_START_TIMEOUT, async || {
         Ok(HttpConnection::open(&outside, address)?.get("")? == PRIMARY)
     })

@@ -37,7 +37,7 @@ pub(super) fn service(name: &str, app: &str) -> Value {
 }
 
 /// `west` gets two versions of `cart` under `mtls: Strict`, with a sidecar and in node mode, and one unmeshed pod for `stock`,
-/// `bare` and `late`. `east` gets four pods of `stock`, and a caller in each role.
+/// `bare` and `late`. `east` gets four pods of `stock`, and a caller in each role. Both export a pod of `store`.
 pub(super) async fn deploy(environment: &Environment) -> Result<()> {
     let is_meshed = json!({"key": MESH_LABEL, "operator": "In", "values": ["sidecar", "node"]});
     let strict = json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
@@ -50,6 +50,13 @@ pub(super) async fn deploy(environment: &Environment) -> Result<()> {
     west.extend(["bare", "late"].into_iter().flat_map(|name| [service(name, "stock"), export(name)]));
     let mut east = vec![caller("meshed", "sidecar"), caller("enrolled", "node"), caller("plain", "disabled")];
     east.extend((0..4).map(|at| server("east", "stock", &format!("stock-{at}"), "disabled")));
+    for (items, cluster, mode) in [(&mut west, "west", "sidecar"), (&mut east, "east", "disabled")] {
+        // The sample application does not finish its requests when it is stopped.
+        let mut store = server(cluster, "store", "store", mode);
+        store["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 8}}});
+        store["spec"]["terminationGracePeriodSeconds"] = json!(10);
+        items.extend([store, service("store", "store"), export("store")]);
+    }
     tokio::try_join!(
         deploy_in(environment, "west", Some(strict), west),
         deploy_in(environment, "east", None, east)
