@@ -6,7 +6,7 @@ use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::Wire;
-use sealane_route::access::Denial;
+use sealane_route::access::{Denial, RequestDecision};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -21,6 +21,18 @@ pub(crate) enum AuditOutcome {
     Refused,
     /// The call was allowed, because the policy is in audit mode.
     Passed,
+}
+
+/// Why a call is refused, or else why audit policies would refuse it.
+pub(crate) fn violation(decision: &RequestDecision) -> Option<(&[Denial], AuditOutcome)> {
+    let both = [(&*decision.denied, AuditOutcome::Refused), (&*decision.audited, AuditOutcome::Passed)];
+    both.into_iter().find(|(denials, _)| !denials.is_empty())
+}
+
+/// Names each policy, with its rule and its cause.
+pub(crate) fn describe(denials: &[Denial]) -> String {
+    let one = |denial: &Denial| format!("AccessPolicy {denial}: {}", denial.cause);
+    denials.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
 /// A call that violates a policy.

@@ -5,12 +5,14 @@
 use sealane_proto::agent::v1 as wire;
 use sealane_runtime::rate_limit::TokenBucket;
 use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The most callers with their own bucket in one limiter. Further callers share one bucket until others have rested.
 const MAX_CALLERS: usize = 4_096;
+/// The same for the client addresses of a Gateway. A full table takes about 10 MiB.
+const MAX_GATEWAY_CLIENTS: usize = 50_000;
 /// The time in which an empty bucket fills, and the least time between two sweeps.
 const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,6 +57,7 @@ pub(crate) struct RateLimiter {
 struct Buckets {
     total: TokenBucket,
     callers: HashMap<Arc<str>, TokenBucket>,
+    max_callers: usize,
     /// The bucket of the callers that do not fit into the table.
     overflow: TokenBucket,
     swept: Instant,
@@ -69,7 +72,14 @@ impl RateLimiter {
     fn new(limit: Arc<RateLimit>, now: Instant) -> Self {
         let (total, overflow) =
             (full_bucket(limit.requests_per_second, now), full_bucket(limit.per_caller, now));
-        let buckets = Buckets { total, callers: HashMap::new(), overflow, swept: now, used: now };
+        let buckets = Buckets {
+            total,
+            callers: HashMap::new(),
+            max_callers: MAX_CALLERS,
+            overflow,
+            swept: now,
+            used: now,
+        };
         RateLimiter { limit, buckets: Mutex::new(buckets) }
     }
 
@@ -106,7 +116,7 @@ impl Buckets {
                 self.swept = now;
                 self.callers.retain(|_, bucket| bucket.available(now) < f64::from(rate));
             }
-            if self.callers.len() < MAX_CALLERS {
+            if self.callers.len() < self.max_callers {
                 self.callers.insert(Arc::clone(caller), full_bucket(rate, now));
             }
         }
@@ -125,6 +135,13 @@ struct RegistryState {
 }
 
 impl RateLimiterRegistry {
+    /// The limiter that all listeners of a Gateway share.
+    pub(crate) fn of_gateway(&self, limit: &Arc<RateLimit>, now: Instant) -> Arc<RateLimiter> {
+        let limiter = self.get((Ipv4Addr::UNSPECIFIED, 0).into(), limit, now);
+        limiter.buckets().max_callers = MAX_GATEWAY_CLIENTS;
+        limiter
+    }
+
     /// The limiter for this limit at an application's port.
     pub(crate) fn get(
         &self,

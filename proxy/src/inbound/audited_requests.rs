@@ -3,6 +3,7 @@
 //! The observer sees only bytes, and an audited request looks like any other. So it finds an entry by its method, path and time.
 //! Concurrent requests of one connection with the same method and path may get each other's entry.
 
+use crate::authz::audit::describe;
 use crate::telemetry::sinks::RequestDetail;
 use sealane_route::access::Denial;
 use sealane_route::matches::RouteRequest;
@@ -16,12 +17,6 @@ const MAX_ENTRIES: usize = 128;
 /// The audited requests of one connection that have not ended, each with the time of its decision.
 #[derive(Default)]
 pub(super) struct AuditedRequests(Mutex<VecDeque<(Instant, RequestDetail)>>);
-
-/// Names each policy, with its rule and its cause.
-pub(super) fn describe(denials: &[Denial]) -> String {
-    let one = |denial: &Denial| format!("AccessPolicy {denial}: {}", denial.cause);
-    denials.iter().map(one).collect::<Vec<_>>().join("; ")
-}
 
 impl AuditedRequests {
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, RequestDetail)>> {

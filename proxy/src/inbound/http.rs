@@ -12,7 +12,6 @@ mod caller;
 mod dispatch;
 mod enforcer;
 mod filters;
-mod protected_headers;
 mod selector;
 mod upstream;
 

@@ -1,7 +1,8 @@
 //! Counts the HTTP requests in a caller's stream, without changing a byte of it.
 
-use super::audited_requests::{AuditedRequests, describe};
+use super::audited_requests::AuditedRequests;
 use super::port_policy::service_of_port;
+use crate::authz::audit::describe;
 use crate::authz::pod_access::PodAccess;
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};

@@ -27,12 +27,25 @@ pub(crate) struct CheckPeer<'a> {
     pub(crate) principal: Option<&'a str>,
 }
 
+/// Both ends of the checked request.
+pub(crate) struct CheckPeers<'a> {
+    pub(crate) source: CheckPeer<'a>,
+    pub(crate) destination: CheckPeer<'a>,
+    /// Set by an ingress. It replaces the request's own forwarding headers, which a client can forge.
+    pub(crate) forwarded: Option<ForwardedClient>,
+}
+
+/// The values of `X-Forwarded-For` and `X-Forwarded-Proto`.
+pub(crate) struct ForwardedClient {
+    pub(crate) address: String,
+    pub(crate) scheme: &'static str,
+}
+
 /// What an authorizer is asked about.
 pub(crate) struct CheckRequest<'a> {
     pub(crate) authorizer: &'a Authorizer,
     pub(crate) request: &'a dyn RequestFields,
-    pub(crate) source: CheckPeer<'a>,
-    pub(crate) destination: CheckPeer<'a>,
+    pub(crate) peers: CheckPeers<'a>,
     pub(crate) time: Millis,
 }
 
@@ -80,6 +93,11 @@ impl CheckRequest<'_> {
                     .iter()
                     .any(|own| is_same_name(name, own.as_bytes()))
         });
+        if let Some(ForwardedClient { address, scheme }) = &self.peers.forwarded {
+            fields.retain(|(name, _)| !is_forwarding_header(name));
+            fields.push((b"x-forwarded-for", address.as_bytes()));
+            fields.push((b"x-forwarded-proto", scheme.as_bytes()));
+        }
         fields.sort_by(|one, other| lowercase(one.0).cmp(lowercase(other.0)));
         fields
     }
@@ -98,7 +116,7 @@ impl CheckRequest<'_> {
             joined_value(lines).for_each(|part| out.extend_from_slice(part));
             out.extend_from_slice(b"\r\n");
         }
-        if let Some(principal) = self.source.principal {
+        if let Some(principal) = self.peers.source.principal {
             append(&mut out, &[IDENTITY_HEADER.as_bytes(), b": ", principal.as_bytes(), b"\r\n"]);
         }
         append(
@@ -113,8 +131,8 @@ impl CheckRequest<'_> {
         let mut out = Vec::with_capacity(INITIAL_BUFFER_BYTES);
         out.extend([0; 5]);
         nested(&mut out, 1, |attributes| {
-            nested(attributes, 1, |source| self.source.encode(source));
-            nested(attributes, 2, |destination| self.destination.encode(destination));
+            nested(attributes, 1, |source| self.peers.source.encode(source));
+            nested(attributes, 2, |destination| self.peers.destination.encode(destination));
             nested(attributes, 4, |request| {
                 nested(request, 1, |time| {
                     number(time, 1, self.time.0 / 1000);
@@ -138,8 +156,9 @@ impl CheckRequest<'_> {
     /// Writes `AttributeContext.HttpRequest`. Each pseudo-header has a field of its own, and is in the map of headers too.
     fn encode_http_attributes(&self, host: &[u8], out: &mut Vec<u8>) {
         let (method, target) = (self.method(), self.request.target());
+        let scheme = self.peers.forwarded.as_ref().map_or(SCHEME, |client| client.scheme.as_bytes());
         for (tag, name, value) in
-            [(2, ":method", method), (4, ":path", target), (5, ":authority", host), (6, ":scheme", SCHEME)]
+            [(2, ":method", method), (4, ":path", target), (5, ":authority", host), (6, ":scheme", scheme)]
         {
             string(out, tag, value);
             header_entry(out, &[(name.as_bytes(), value)]);
@@ -164,6 +183,13 @@ impl CheckPeer<'_> {
         });
         string(out, 4, self.principal.unwrap_or_default().as_bytes());
     }
+}
+
+fn is_forwarding_header(name: &[u8]) -> bool {
+    const PREFIX: &[u8] = b"x-forwarded-";
+    name.get(..PREFIX.len()).is_some_and(|start| is_same_name(start, PREFIX))
+        || is_same_name(name, b"forwarded")
+        || is_same_name(name, b"x-real-ip")
 }
 
 fn lowercase(name: &[u8]) -> impl Iterator<Item = u8> {

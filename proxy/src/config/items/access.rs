@@ -1,5 +1,6 @@
 //! Parses access policies.
 
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
@@ -8,6 +9,7 @@ use sealane_route::access::{
     AccessPolicy, AccessRule, AccessTable, Authorizer, AuthorizerProtocol, PathPattern, PolicyMode,
     RuleAction, TokenRule, is_authorizer_header,
 };
+use sealane_route::hostname::HostPattern;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,13 +66,28 @@ fn rules(messages: Vec<wire::AccessRule>) -> Result<Vec<AccessRule>, InvalidMess
 }
 
 fn rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMessage> {
-    let wire::AccessRule { identities, clusters, namespaces, ports, methods, paths, token, authorizer, deny } =
-        message;
+    let wire::AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        hosts,
+        addresses,
+        ports,
+        methods,
+        paths,
+        token,
+        authorizer,
+        deny,
+    } = message;
     let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
+    let hosts = hosts.iter().map(|host| HostPattern::parse(host)).collect::<Result<_, _>>();
+    let addresses = addresses.iter().map(|range| range.parse::<Cidr>()).collect::<Result<_, _>>();
     Ok(AccessRule {
         identities,
         clusters,
         namespaces,
+        hosts: hosts.map_err(|error| InvalidMessage::new("access.rules.hosts", error.to_string()))?,
+        addresses: addresses.map_err(|error| InvalidMessage::new("access.rules.addresses", error))?,
         ports: ports
             .into_iter()
             .map(|port| field::port(port, "access.rules.ports"))

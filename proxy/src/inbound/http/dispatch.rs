@@ -4,6 +4,7 @@ use super::enforcer::PolicyEnforcer;
 use super::selector::AppSelector;
 use super::upstream::AppConnector;
 use crate::context::ProxyContext;
+use crate::enforce::AccessOutcome;
 use crate::inbound::app_dialer::AppDialer;
 use crate::supervisor::ProbeProtocol;
 use futures::future::BoxFuture;
@@ -13,7 +14,6 @@ use sealane_http::{
     AttemptFailure, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError, RequestEvent,
     RequestLimiter, RequestPermit,
 };
-use sealane_route::access::AuthorizerCall;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -104,9 +104,13 @@ pub(super) struct InboundDispatch<'a> {
     permit: Result<RequestPermit<'static>, ProxyError>,
     selector: AppSelector<'a>,
     pub(super) owns_header: bool,
-    /// The authorizer of the access rule that the request matched.
-    pub(super) authorizer: Option<AuthorizerCall>,
-    pub(super) protected_headers: Option<Arc<[HeaderName]>>,
+    access: AccessOutcome,
+}
+
+impl AsMut<AccessOutcome> for InboundDispatch<'_> {
+    fn as_mut(&mut self) -> &mut AccessOutcome {
+        &mut self.access
+    }
 }
 
 impl<'a> InboundDispatch<'a> {
@@ -117,8 +121,7 @@ impl<'a> InboundDispatch<'a> {
             permit: client.limiter.try_acquire(client.bucket),
             selector: AppSelector::new(&client.connector, &client.pool),
             owns_header: true,
-            authorizer: None,
-            protected_headers: None,
+            access: AccessOutcome::default(),
         }
     }
 }
@@ -156,7 +159,7 @@ impl<'a> Dispatch for InboundDispatch<'a> {
     }
 
     fn protected_headers(&self) -> &[HeaderName] {
-        self.protected_headers.as_deref().unwrap_or_default()
+        self.access.protected_headers.as_deref().unwrap_or_default()
     }
 
     fn closes_connection(&self) -> bool {

@@ -3,26 +3,25 @@
 //! Invariant: each request is checked against the current policies of its pod. If the configuration no longer has the port, the
 //! last known rate limit stays.
 
-use super::protected_headers::ProtectedHeaders;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
-use crate::authz::key_sets::KeyStore;
+use crate::authz::ext_authz::request::{CheckPeer, CheckPeers};
 use crate::authz::mtls::MtlsMode;
 use crate::authz::pod_access::PodAccess;
-use crate::authz::rate_limit::RateLimiter;
-use crate::authz::token::RequestToken;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
+use crate::enforce::{
+    AccessOutcome, CallerPolicy, Enforcer, ProtectedHeaders, UpgradeRequest, wait_until_denied,
+};
 use crate::inbound::audited_requests::AuditedRequests;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
 use crate::inbound::refusals::RefusedCaller;
+use crate::outbound::http::authorizer::AuthorizerClient;
 use crate::supervisor::ProbeProtocol;
 use crate::telemetry::connections::ConnectionInfo;
+use futures::future::BoxFuture;
 use sealane_core::name::ServiceKey;
 use sealane_http::{PeerBucket, ProxyError};
-use sealane_route::access::{
-    AccessDecision, AuthorizerCall, CallerIdentity, Denial, PolicyMode, RequestDecision, RequestRules,
-    TokenError,
-};
+use sealane_route::access::{AccessDecision, CallerIdentity, Denial};
 use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -61,57 +60,6 @@ struct EnforcerState {
     policy: Arc<CallerPolicy>,
     /// The last request, if it offered an HTTP/1 upgrade.
     upgrade: Option<UpgradeRequest>,
-}
-
-/// What applies to one caller's requests under one configuration.
-#[derive(Default)]
-pub(super) struct CallerPolicy {
-    /// Why the policies now deny the whole connection. Its requests are refused until it is revoked.
-    pub(super) connection_denials: Vec<Denial>,
-    pub(super) rules: Option<RequestRules>,
-    pub(super) limiter: Option<Arc<RateLimiter>>,
-    pub(super) protected_headers: Option<ProtectedHeaders>,
-    /// Whether the proxy must see every request on this connection.
-    pub(super) accepts_only_http: bool,
-}
-
-/// A request for an upgrade that carries no further requests, such as a WebSocket.
-pub(super) struct UpgradeRequest {
-    pub(super) method: Vec<u8>,
-    pub(super) path: Vec<u8>,
-    /// The request's token, if a rule has looked at it.
-    pub(super) token: Option<RequestToken>,
-    /// The authorizer that was asked.
-    pub(super) authorizer: Option<AuthorizerCall>,
-}
-
-impl UpgradeRequest {
-    /// An authorizer is not asked again. The upgrade ends if another one would now decide.
-    fn is_allowed_by(&self, rules: &RequestRules, keys: &KeyStore) -> bool {
-        let enforced = |call: &Option<AuthorizerCall>| {
-            let authorizer = &call.as_ref().filter(|call| call.mode == PolicyMode::Enforce)?.authorizer;
-            Some((
-                authorizer.service.clone(),
-                authorizer.is_import,
-                authorizer.port,
-                authorizer.path_prefix.clone(),
-            ))
-        };
-        let token = self.token.as_ref().ok_or(TokenError::Missing);
-        let decision = rules.decide(&self.method, &self.path, |rule| token?.recheck(rule, keys));
-        decision.denied.is_empty()
-            && enforced(&decision.authorizer).is_none_or(|now| Some(now) == enforced(&self.authorizer))
-    }
-}
-
-impl CallerPolicy {
-    /// Whether a tunnel may stay open. One that began without an upgrade can carry anything.
-    fn allows_tunnel(&self, upgrade: Option<&UpgradeRequest>, keys: &KeyStore) -> bool {
-        match upgrade {
-            Some(upgrade) => self.rules.as_ref().is_none_or(|rules| upgrade.is_allowed_by(rules, keys)),
-            None => !self.accepts_only_http,
-        }
-    }
 }
 
 impl PolicyEnforcer {
@@ -208,26 +156,11 @@ impl PolicyEnforcer {
         self.caller.as_ref().map(CallerIdentity::identity)
     }
 
-    /// This proxy's SPIFFE ID.
-    pub(super) fn own_identity(&self) -> &str {
-        self.own_identity.get_or_init(|| self.context.identity.current().spiffe_id.to_string())
-    }
-
-    /// The caller's queue for token verifications. Plaintext callers are told apart by their addresses.
-    pub(super) fn token_queue(&self) -> PeerBucket {
-        PeerBucket::of(self.identity().ok_or(self.from))
-    }
-
     /// Begins a request, and returns the policy that all its filters apply.
     pub(super) fn begin_request(&self) -> Arc<CallerPolicy> {
         let mut state = self.current();
         state.upgrade = None;
         Arc::clone(&state.policy)
-    }
-
-    /// Remembers that the current HTTP/1 request offers an upgrade.
-    pub(super) fn set_upgrade(&self, upgrade: UpgradeRequest) {
-        self.lock().upgrade = Some(upgrade);
     }
 
     /// Takes the last request, if it offered an HTTP/1 upgrade.
@@ -246,12 +179,9 @@ impl PolicyEnforcer {
 
     /// Waits until the policies would no longer accept a tunnel that began with this upgrade, or without one.
     pub(super) async fn wait_tunnel_denied(&self, upgrade: Option<UpgradeRequest>) {
-        let mut changes = self.context.current.changes();
-        while self.current().policy.allows_tunnel(upgrade.as_ref(), &self.context.current.key_sets) {
-            if changes.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
+        let keys = &self.context.current.key_sets;
+        wait_until_denied(&self.context, || self.current().policy.allows_tunnel(upgrade.as_ref(), keys))
+            .await;
     }
 
     /// Counts an error response of the proxy to this caller.
@@ -267,25 +197,53 @@ impl PolicyEnforcer {
             self.context.connections.request_failed(edge, error);
         }
     }
+}
 
-    /// Reports why a request is refused, or else why audit policies would refuse it.
-    pub(super) fn record_decision(&self, decision: &RequestDecision) {
-        if !decision.denied.is_empty() {
-            self.record_violation(&decision.denied, AuditOutcome::Refused);
-        } else if !decision.audited.is_empty() {
-            self.record_violation(&decision.audited, AuditOutcome::Passed);
+impl<'a> Enforcer<'a> for &'a PolicyEnforcer {
+    const PROTECTS: &'static str = "pod";
+
+    fn context(&self) -> &'a ProxyContext {
+        &self.context
+    }
+
+    /// Plaintext callers are told apart by their addresses.
+    fn token_queue(&self) -> PeerBucket {
+        PeerBucket::of(self.identity().ok_or(self.from))
+    }
+
+    fn rate_limit_key(&self) -> &Arc<str> {
+        &self.peer
+    }
+
+    fn check_peers(&self) -> CheckPeers<'_> {
+        let own = self.own_identity.get_or_init(|| self.context.identity.current().spiffe_id.to_string());
+        CheckPeers {
+            source: CheckPeer { address: (self.from, 0).into(), principal: self.identity() },
+            destination: CheckPeer { address: self.application, principal: Some(own) },
+            forwarded: None,
         }
     }
 
-    /// Shows taps and the access log why audit policies would refuse a request.
-    pub(super) fn mark_audited(&self, request: &impl RouteRequest, denials: &[Denial]) {
-        if !denials.is_empty() && self.context.metrics.sinks.is_tapping_or_logging() {
+    fn authorizer_client(&self) -> AuthorizerClient<'a> {
+        let namespace = self.service.as_ref().map(|service| &service.namespace);
+        AuthorizerClient { context: &self.context, application: self.application, namespace }
+    }
+
+    fn set_upgrade(&self, upgrade: UpgradeRequest) {
+        self.lock().upgrade = Some(upgrade);
+    }
+
+    fn tunnel_denied(&self, upgrade: Option<UpgradeRequest>) -> BoxFuture<'a, ()> {
+        Box::pin(self.wait_tunnel_denied(upgrade))
+    }
+
+    fn mark_audited(&self, request: &impl RouteRequest, denials: &[Denial], _: &mut AccessOutcome) {
+        if self.context.metrics.sinks.is_tapping_or_logging() {
             self.audited.push(request, denials);
         }
     }
 
-    /// Reports a refused or audited request to the agent.
-    pub(super) fn record_violation(&self, denials: &[Denial], outcome: AuditOutcome) {
+    fn record_violation(&self, denials: &[Denial], outcome: AuditOutcome) {
         let caller = if self.caller.is_some() { &*self.peer } else { &self.from.to_canonical().to_string() };
         let event = AuditEvent { service: self.service.as_ref(), caller, denials, outcome };
         self.context.metrics.authz_audit.record(event, clock::now());

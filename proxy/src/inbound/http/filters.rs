@@ -1,25 +1,15 @@
-//! The filters of an inbound request, in their order. All apply the policy that was current when the request began.
+//! The filters of an inbound request, in their order.
 
-mod access;
-mod authorizer;
-mod denial;
 mod owned_header;
-mod rate_limit;
 
 use super::dispatch::InboundDispatch;
 use super::enforcer::PolicyEnforcer;
-use access::AccessFilter;
-use authorizer::AuthorizerFilter;
+use crate::enforce::policy_filters;
 use owned_header::OwnedHeaderFilter;
-use rate_limit::RateLimitFilter;
-use sealane_http::{FilterList, RequestFilter};
+use sealane_http::RequestFilter;
 
 pub(super) fn inbound_filters(enforcer: &PolicyEnforcer) -> impl for<'a> RequestFilter<InboundDispatch<'a>> {
     let policy = enforcer.begin_request();
-    let (limiter, accepts_only_http) = (policy.limiter.clone(), policy.accepts_only_http);
-    let authorizer = AuthorizerFilter::new(enforcer, policy.protected_headers.clone());
-    FilterList::of(AccessFilter::new(enforcer, policy))
-        .then(authorizer)
-        .then(RateLimitFilter { enforcer, limiter })
-        .then(OwnedHeaderFilter { accepts_only_http })
+    let accepts_only_http = policy.accepts_only_http;
+    policy_filters(enforcer, policy).then(OwnedHeaderFilter { accepts_only_http })
 }

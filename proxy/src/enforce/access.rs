@@ -2,10 +2,8 @@
 //!
 //! A tunnel or an upgrade is checked again after each change of the configuration. Other requests finish once they are allowed.
 
-use super::denial;
+use super::{AccessOutcome, CallerPolicy, Enforcer, UpgradeRequest, denial};
 use crate::authz::token::RequestToken;
-use crate::inbound::http::dispatch::InboundDispatch;
-use crate::inbound::http::enforcer::{CallerPolicy, PolicyEnforcer, UpgradeRequest};
 use futures::future::BoxFuture;
 use sealane_http::{FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestFilter};
 use sealane_route::access::{DenialCause, PolicyMode, RequestDecision};
@@ -15,8 +13,8 @@ use sealane_trust::clock;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-pub(super) struct AccessFilter<'a> {
-    enforcer: &'a PolicyEnforcer,
+pub(crate) struct AccessFilter<'a, E> {
+    enforcer: E,
     policy: Arc<CallerPolicy>,
     /// The verification of the token's signature, while the request waits for it.
     verification: Option<BoxFuture<'a, RequestToken>>,
@@ -24,8 +22,8 @@ pub(super) struct AccessFilter<'a> {
     tunnel_denied: Option<BoxFuture<'a, ()>>,
 }
 
-impl<'a> AccessFilter<'a> {
-    pub(super) fn new(enforcer: &'a PolicyEnforcer, policy: Arc<CallerPolicy>) -> Self {
+impl<'a, E: Enforcer<'a>> AccessFilter<'a, E> {
+    pub(super) fn new(enforcer: E, policy: Arc<CallerPolicy>) -> Self {
         AccessFilter { enforcer, policy, verification: None, tunnel_denied: None }
     }
 
@@ -43,9 +41,12 @@ impl<'a> AccessFilter<'a> {
             }
             None => return Poll::Ready((RequestDecision::default(), None)),
             Some(rules) if is_tunnel => return Poll::Ready((rules.decide_opaque(), None)),
+            Some(rules) if self.enforcer.answers_preflight() => {
+                return Poll::Ready((rules.decide_preflight(), None));
+            }
             Some(rules) => rules,
         };
-        let (verifier, keys) = (&self.enforcer.context.tokens, &self.enforcer.context.current.key_sets);
+        let (verifier, keys) = (&self.enforcer.context().tokens, &self.enforcer.context().current.key_sets);
         let read = || verifier.read(&request.header("authorization").unwrap_or_default(), clock::now());
         loop {
             let mut token = match &mut self.verification {
@@ -72,12 +73,12 @@ impl<'a> AccessFilter<'a> {
     }
 }
 
-impl<'d> RequestFilter<InboundDispatch<'d>> for AccessFilter<'_> {
+impl<'a, E: Enforcer<'a>, D: AsMut<AccessOutcome>> RequestFilter<D> for AccessFilter<'a, E> {
     const STAGE: FilterStage = FilterStage::Access;
 
     fn poll_request(
         &mut self,
-        context: &mut FilterContext<'_, impl RouteRequest, InboundDispatch<'d>>,
+        context: &mut FilterContext<'_, impl RouteRequest, D>,
         cx: &mut Context<'_>,
     ) -> Poll<FilterAction> {
         let (request, upgrade) = (context.request, context.request.header("upgrade"));
@@ -85,7 +86,7 @@ impl<'d> RequestFilter<InboundDispatch<'d>> for AccessFilter<'_> {
         let (decision, token) = ready!(self.poll_decision(request, is_tunnel, cx));
         self.enforcer.record_decision(&decision);
         if !decision.denied.is_empty() {
-            return Poll::Ready(denial::respond(&decision.denied, request, context.plan));
+            return Poll::Ready(denial::respond(&decision.denied, E::PROTECTS, request, context.plan));
         }
         if is_tunnel && let Some(limiter) = &self.policy.limiter {
             let details = "a port with a rate limit accepts no CONNECT and no malformed Upgrade";
@@ -93,17 +94,19 @@ impl<'d> RequestFilter<InboundDispatch<'d>> for AccessFilter<'_> {
                 .caused_by(ObjectKind::TrafficPolicy.as_str(), &limiter.limit.policy);
             return Poll::Ready(FilterAction::reject(error.for_request(request)));
         }
-        self.enforcer.mark_audited(request, &decision.audited);
-        context.dispatch.authorizer = decision.authorizer;
+        let outcome: &mut AccessOutcome = context.dispatch.as_mut();
+        if !decision.audited.is_empty() {
+            self.enforcer.mark_audited(request, &decision.audited, outcome);
+        }
+        outcome.authorizer = decision.authorizer;
         let as_upgrade = || UpgradeRequest {
             method: request.method().to_vec(),
             path: request.path().to_vec(),
             token,
-            authorizer: context.dispatch.authorizer.clone(),
+            authorizer: outcome.authorizer.clone(),
         };
         if is_tunnel || request.method() == b"CONNECT" {
-            self.tunnel_denied =
-                Some(Box::pin(self.enforcer.wait_tunnel_denied((!is_tunnel).then(as_upgrade))));
+            self.tunnel_denied = Some(self.enforcer.tunnel_denied((!is_tunnel).then(as_upgrade)));
         } else if upgrade.is_some() {
             self.enforcer.set_upgrade(as_upgrade());
         }

@@ -5,7 +5,12 @@ use sealane_route::access::{Denial, DenialCause, TokenError};
 use sealane_route::matches::RouteRequest;
 
 /// Responds with the cause of the first denial, and names its policy and its rule. Without denials, the request continues.
-pub(super) fn respond(denials: &[Denial], request: &impl RouteRequest, plan: &mut LazyPlan) -> FilterAction {
+pub(super) fn respond(
+    denials: &[Denial],
+    protected: &str,
+    request: &impl RouteRequest,
+    plan: &mut LazyPlan,
+) -> FilterAction {
     let Some(first) = denials.first() else { return FilterAction::Continue };
     // The challenges are those of RFC 6750.
     let (kind, challenge) = match first.cause {
@@ -30,7 +35,10 @@ pub(super) fn respond(denials: &[Denial], request: &impl RouteRequest, plan: &mu
     }
     let details = match first.cause {
         DenialCause::NoRule => {
-            format!("no rule of the pod's AccessPolicies allows this request: {}", Denial::join(denials))
+            format!(
+                "no rule of the {protected}'s AccessPolicies allows this request: {}",
+                Denial::join(denials)
+            )
         }
         cause => format!("AccessPolicy {first}: {cause}"),
     };

@@ -1,13 +1,11 @@
 //! The filter that asks the external authorizer of the access rule that a request has matched.
 
+use super::{AccessOutcome, Enforcer, ProtectedHeaders};
 use crate::authz::audit::AuditOutcome;
 use crate::authz::ext_authz::CheckError;
 use crate::authz::ext_authz::answer::CheckAnswer;
-use crate::authz::ext_authz::request::{CheckPeer, CheckRequest};
-use crate::inbound::http::dispatch::InboundDispatch;
-use crate::inbound::http::enforcer::PolicyEnforcer;
-use crate::inbound::http::protected_headers::ProtectedHeaders;
-use crate::outbound::http::authorizer::{AuthorizerClient, AuthorizerError};
+use crate::authz::ext_authz::request::CheckRequest;
+use crate::outbound::http::authorizer::AuthorizerError;
 use futures::future::{BoxFuture, err};
 use http::StatusCode;
 use sealane_http::{
@@ -22,15 +20,15 @@ use std::task::{Context, Poll, ready};
 
 type CheckResult = Result<CheckAnswer, AuthorizerError>;
 
-pub(super) struct AuthorizerFilter<'a> {
-    enforcer: &'a PolicyEnforcer,
+pub(crate) struct AuthorizerFilter<'a, E> {
+    enforcer: E,
     protected_headers: Option<ProtectedHeaders>,
     /// The check, while the request waits for it.
     check: Option<BoxFuture<'a, CheckResult>>,
 }
 
-impl<'a> AuthorizerFilter<'a> {
-    pub(super) fn new(enforcer: &'a PolicyEnforcer, protected_headers: Option<ProtectedHeaders>) -> Self {
+impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
+    pub(super) fn new(enforcer: E, protected_headers: Option<ProtectedHeaders>) -> Self {
         AuthorizerFilter { enforcer, protected_headers, check: None }
     }
 
@@ -41,14 +39,15 @@ impl<'a> AuthorizerFilter<'a> {
         result: CheckResult,
         request: &impl RouteRequest,
         plan: &mut LazyPlan,
+        access: &mut AccessOutcome,
     ) -> FilterAction {
         let is_enforced = call.mode == PolicyMode::Enforce;
-        let report = |cause| {
+        let mut report = |cause| {
             let (denial, outcome) =
                 (call.denial(cause), if is_enforced { AuditOutcome::Refused } else { AuditOutcome::Passed });
             self.enforcer.record_violation(std::slice::from_ref(&denial), outcome);
             if !is_enforced {
-                self.enforcer.mark_audited(request, std::slice::from_ref(&denial));
+                self.enforcer.mark_audited(request, std::slice::from_ref(&denial), access);
             }
             denial
         };
@@ -87,42 +86,36 @@ impl<'a> AuthorizerFilter<'a> {
 }
 
 fn begin_check<'a>(
-    enforcer: &'a PolicyEnforcer,
+    enforcer: &impl Enforcer<'a>,
     authorizer: &Arc<Authorizer>,
     request: &dyn RequestFields,
 ) -> BoxFuture<'a, CheckResult> {
-    let (context, application) = (&enforcer.context, enforcer.application);
-    let source = CheckPeer { address: (enforcer.from, 0).into(), principal: enforcer.identity() };
-    let destination = CheckPeer { address: application, principal: Some(enforcer.own_identity()) };
-    let check = CheckRequest { authorizer, request, source, destination, time: clock::now() };
-    let namespace = enforcer.service.as_ref().map(|service| &service.namespace);
+    let check = CheckRequest { authorizer, request, peers: enforcer.check_peers(), time: clock::now() };
     match check.encode() {
-        Ok(encoded) => Box::pin(
-            AuthorizerClient { context, application, namespace }.check(Arc::clone(authorizer), encoded),
-        ),
+        Ok(encoded) => Box::pin(enforcer.authorizer_client().check(Arc::clone(authorizer), encoded)),
         Err(error) => Box::pin(err(error.into())),
     }
 }
 
-impl<'d> RequestFilter<InboundDispatch<'d>> for AuthorizerFilter<'_> {
+impl<'a, E: Enforcer<'a>, D: AsMut<AccessOutcome>> RequestFilter<D> for AuthorizerFilter<'a, E> {
     const STAGE: FilterStage = FilterStage::Authorizer;
 
     fn poll_request(
         &mut self,
-        context: &mut FilterContext<'_, impl RouteRequest, InboundDispatch<'d>>,
+        context: &mut FilterContext<'_, impl RouteRequest, D>,
         cx: &mut Context<'_>,
     ) -> Poll<FilterAction> {
-        let Some(call) = &context.dispatch.authorizer else {
-            context.dispatch.protected_headers =
-                self.protected_headers.take().map(|names| names.for_request(None));
+        let outcome: &mut AccessOutcome = context.dispatch.as_mut();
+        let Some(call) = &outcome.authorizer else {
+            outcome.protected_headers = self.protected_headers.take().map(|names| names.for_request(None));
             return Poll::Ready(FilterAction::Continue);
         };
         let check =
-            self.check.get_or_insert_with(|| begin_check(self.enforcer, &call.authorizer, context.head));
+            self.check.get_or_insert_with(|| begin_check(&self.enforcer, &call.authorizer, context.head));
         let result = ready!(check.as_mut().poll(cx));
         self.check = None;
-        context.dispatch.protected_headers =
+        outcome.protected_headers =
             self.protected_headers.take().map(|names| names.for_request(Some(&call.authorizer)));
-        Poll::Ready(self.apply(call, result, context.request, context.plan))
+        Poll::Ready(self.apply(&call.clone(), result, context.request, context.plan, outcome))
     }
 }

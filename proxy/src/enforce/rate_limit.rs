@@ -1,7 +1,7 @@
 //! The filter that applies the rate limit of a TrafficPolicy.
 
+use super::Enforcer;
 use crate::authz::rate_limit::{LimitExceeded, RateLimiter};
-use crate::inbound::http::enforcer::PolicyEnforcer;
 use sealane_http::{
     FilterAction, FilterContext, FilterStage, HeaderEdit, ProxyError, ProxyErrorKind, RequestFilter,
 };
@@ -14,13 +14,13 @@ use tokio::time::Instant;
 /// The value of `Retry-After`. Every bucket gains a token within a second.
 const RETRY_AFTER_SECONDS: &str = "1";
 
-pub(super) struct RateLimitFilter<'a> {
-    pub(super) enforcer: &'a PolicyEnforcer,
+pub(crate) struct RateLimitFilter<E> {
+    pub(super) enforcer: E,
     /// `None` if the port has no rate limit.
     pub(super) limiter: Option<Arc<RateLimiter>>,
 }
 
-impl<D> RequestFilter<D> for RateLimitFilter<'_> {
+impl<'a, E: Enforcer<'a>, D> RequestFilter<D> for RateLimitFilter<E> {
     const STAGE: FilterStage = FilterStage::RateLimit;
 
     fn poll_request(
@@ -29,12 +29,12 @@ impl<D> RequestFilter<D> for RateLimitFilter<'_> {
         _: &mut Context<'_>,
     ) -> Poll<FilterAction> {
         let Some(limiter) = &self.limiter else { return Poll::Ready(FilterAction::Continue) };
-        let field = match limiter.try_acquire(&self.enforcer.peer, Instant::now().into_std()) {
+        let field = match limiter.try_acquire(self.enforcer.rate_limit_key(), Instant::now().into_std()) {
             Ok(()) => return Poll::Ready(FilterAction::Continue),
             Err(LimitExceeded::Total) => "requestsPerSecond",
             Err(LimitExceeded::PerCaller) => "perCaller",
         };
-        self.enforcer.context.metrics.rate_limited.inc();
+        self.enforcer.context().metrics.rate_limited.inc();
         context.plan.edit().response_edits.push(HeaderEdit::set("Retry-After", RETRY_AFTER_SECONDS));
         let details = format!("rateLimit.{field} of TrafficPolicy {} is exceeded", limiter.limit.policy);
         let error = ProxyError::new(ProxyErrorKind::RateLimited, &details);

@@ -8,13 +8,28 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub(super) struct ProtectedHeaders(Arc<[HeaderName]>);
+pub(crate) struct ProtectedHeaders(Arc<[HeaderName]>);
 
 impl ProtectedHeaders {
     /// `None` if no enforced authorizer of the port lists a header.
-    pub(super) fn of(access: &AccessTable, port: u16) -> Option<Self> {
-        let listed: BTreeSet<_> =
-            access.authorizers(port).flat_map(|authorizer| &authorizer.response_headers).collect();
+    pub(crate) fn of(access: &AccessTable, port: u16) -> Option<Self> {
+        Self::listed_by(access, access.authorizers(port))
+    }
+
+    /// All listeners of a Gateway may lead to the same backend, so the authorizers of every port count.
+    pub(crate) fn of_gateway(access: &AccessTable) -> Option<Self> {
+        let enforced = access.policies().iter().filter(|policy| policy.mode == PolicyMode::Enforce);
+        Self::listed_by(
+            access,
+            enforced.flat_map(|policy| &policy.rules).filter_map(|rule| rule.authorizer.as_ref()),
+        )
+    }
+
+    fn listed_by<'a>(
+        access: &AccessTable,
+        authorizers: impl Iterator<Item = &'a Arc<Authorizer>>,
+    ) -> Option<Self> {
+        let listed: BTreeSet<_> = authorizers.flat_map(|authorizer| &authorizer.response_headers).collect();
         // The configuration's parser has checked the names.
         let names = listed.iter().filter(|name| !is_credential(name)).filter_map(|name| name.parse().ok());
         (!listed.is_empty() && access.allow_mode() == Some(PolicyMode::Enforce))
