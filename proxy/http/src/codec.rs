@@ -15,6 +15,7 @@ mod owned_header;
 mod request;
 mod response;
 mod rewrite;
+pub(crate) mod translate;
 pub(crate) mod upgrade;
 
 pub use body::BodyScanner;
@@ -60,6 +61,9 @@ pub enum ParseError {
     /// The head has more headers than this limit.
     #[error("the head has more than {0} headers (--http-max-headers)")]
     TooManyHeaders(usize),
+    /// The body is larger than this limit.
+    #[error("the body is larger than {0} bytes")]
+    BodyTooLarge(u64),
     /// The message is malformed, or its framing is ambiguous. The text names the cause.
     #[error("{0}")]
     Invalid(&'static str),

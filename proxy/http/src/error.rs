@@ -1,10 +1,12 @@
 //! The proxy's own error responses. Each names its cause in `Proxy-Status` (RFC 9209), and for gRPC in `grpc-status`.
 
 use crate::codec::ParseError;
+use crate::limits::Limits;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use sealane_balance::outcome::Outcome;
 use sealane_route::access::{Authorizer, Denial, DenialCause};
 use sealane_route::matches::RouteRequest;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The most characters of an error's details that go into a response.
@@ -23,6 +25,12 @@ pub enum ProxyErrorKind {
     HeadTooLarge,
     /// The request's head did not arrive in time.
     HeadTimeout,
+    /// The request's body exceeds the limit.
+    BodyTooLarge,
+    /// The client paused for too long inside the request's body.
+    BodyTimeout,
+    /// The request's host belongs to another listener than its connection.
+    Misdirected,
     /// The called proxy does not authorize the caller.
     Denied,
     /// An access rule requires a token, and the request has no valid one.
@@ -66,6 +74,9 @@ impl ProxyErrorKind {
             Self::BadRequest
             | Self::HeadTooLarge
             | Self::HeadTimeout
+            | Self::BodyTooLarge
+            | Self::BodyTimeout
+            | Self::Misdirected
             | Self::Denied
             | Self::Unauthenticated
             | Self::AuthorizationUnavailable
@@ -88,7 +99,9 @@ impl ProxyErrorKind {
         match self {
             Self::BadRequest => (StatusCode::BAD_REQUEST, "http_request_error", 13),
             Self::HeadTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "http_request_error", 8),
-            Self::HeadTimeout => (StatusCode::REQUEST_TIMEOUT, "http_request_error", 4),
+            Self::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "http_request_error", 8),
+            Self::Misdirected => (StatusCode::MISDIRECTED_REQUEST, "http_request_error", 14),
+            Self::HeadTimeout | Self::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "http_request_error", 4),
             Self::Denied => (StatusCode::FORBIDDEN, "http_request_denied", 7),
             Self::Unauthenticated => (StatusCode::UNAUTHORIZED, "http_request_denied", 16),
             Self::AuthorizationUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "http_request_denied", 14),
@@ -248,9 +261,35 @@ impl ProxyError {
             ParseError::HeadTooLarge(_) | ParseError::TrailersTooLarge(_) | ParseError::TooManyHeaders(_) => {
                 ProxyErrorKind::HeadTooLarge
             }
+            ParseError::BodyTooLarge(_) => ProxyErrorKind::BodyTooLarge,
             ParseError::Invalid(_) => ProxyErrorKind::BadRequest,
         };
         ProxyError::new(kind, &error.to_string())
+    }
+
+    pub(crate) fn invalid_response(error: ParseError) -> Self {
+        ProxyError::new(
+            ProxyErrorKind::BadResponse,
+            &format!("the application's response is invalid: {error}"),
+        )
+    }
+
+    pub(crate) fn body_timeout() -> Self {
+        ProxyError::new(
+            ProxyErrorKind::BodyTimeout,
+            "the client paused for too long inside the request's body",
+        )
+    }
+
+    /// The error as its client may see it. A public client learns only what is wrong with its own request, because other details
+    /// name pods, policies and addresses.
+    pub(crate) fn for_client(&self, limits: &Limits) -> Cow<'_, Self> {
+        use ProxyErrorKind::{BadRequest, BodyTimeout, BodyTooLarge, HeadTimeout};
+        if limits.edge.is_none() || matches!(self.kind, BadRequest | BodyTimeout | BodyTooLarge | HeadTimeout)
+        {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(ProxyError::new(self.kind, self.kind.codes().0.canonical_reason().unwrap_or("Error")))
     }
 
     pub(crate) fn status(&self) -> u16 {

@@ -8,6 +8,8 @@ mod edit;
 mod request;
 mod response;
 pub(crate) mod subrequest;
+mod to_http2;
+mod translated;
 mod upstreams;
 
 use crate::budget::{self, Purpose};
@@ -16,13 +18,13 @@ use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, NoFilters, RequestFilter};
+use crate::idle::ClosePolicy;
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
-use crate::plan::{HeaderEdit, LazyPlan, LocalResponse};
-use crate::pool::http1::{PoolClient, PoolLease, ReuseScope};
-use crate::read::HEAD_TIMEOUT;
+use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
+use crate::pool::http1::{ClientId, PoolClient, PoolLease, ReuseScope};
 use crate::refuse::reply_and_linger;
-use crate::selector::{EndpointPin, EndpointSelector};
+use crate::selector::{EndpointPin, EndpointSelector, UpstreamProtocol};
 use crate::steps::{self, FilterRun, or_timeout, report};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
@@ -38,6 +40,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
+pub(crate) use translated::forward_translated;
 use upstreams::{ClientUpstreams, Upstream};
 
 /// How long a closing connection discards what the client still sends. Some clients read a refusal only after their upload.
@@ -91,6 +94,7 @@ pub fn serve<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch
     let upstreams = ClientUpstreams::new(PoolClient::new());
     serve_requests(
         ClientConnection { client, limits, buffer, upstreams, is_reused: false },
+        (),
         filters,
         dispatch,
     )
@@ -110,9 +114,25 @@ pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: D
     upstreams.pin(EndpointPin::default(), upstream);
     serve_requests(
         ClientConnection { client, limits, buffer, upstreams, is_reused: false },
+        (),
         filters,
         dispatch,
     )
+}
+
+/// Like [`serve`], for a public client.
+pub(crate) fn serve_edge<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
+    client: &mut C,
+    first_bytes: Vec<u8>,
+    limits: Limits,
+    close: impl ClosePolicy,
+    filters: impl Fn() -> F,
+    dispatch: impl Fn() -> D,
+) -> impl Future<Output = ConnectionEnd> {
+    let buffer = RequestBuffer::new(first_bytes, limits.peer);
+    let upstreams = ClientUpstreams::new(PoolClient::sharing(ClientId::next()));
+    let connection = ClientConnection { client, limits, buffer, upstreams, is_reused: false };
+    serve_requests(connection, close, filters, dispatch)
 }
 
 /// Forwards the copy of one request, and discards the response. Returns whether there was one.
@@ -125,18 +145,21 @@ pub(crate) async fn forward_mirror(
         (&mut tokio::io::join(copy, tokio::io::sink()), RequestBuffer::new(Vec::new(), limits.peer));
     let upstreams = ClientUpstreams::new(PoolClient::for_proxy());
     let mut connection = ClientConnection { client, limits, buffer, upstreams, is_reused: false };
-    let Ok(Some(head)) = connection.read_head().await else { return false };
+    let Ok(Some(head)) = connection.read_head(&mut ()).await else { return false };
     let after = connection.forward(head, NoFilters, &mut LazyPlan::default(), &mut dispatch).await;
     matches!(after, AfterRequest::KeepAlive | AfterRequest::End(ConnectionEnd::Close))
 }
 
 async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
     mut connection: ClientConnection<'_, C>,
+    mut close: impl ClosePolicy,
     filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> ConnectionEnd {
     let end = loop {
-        let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
+        let Some(head) = connection.read_head(&mut close).await.transpose() else {
+            break ConnectionEnd::Close;
+        };
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
         let mut plan = LazyPlan::default();
         let after = match head {
@@ -158,7 +181,7 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
                     RequestEvent::LocalResponse { status, grpc_status, error: Some(&error) },
                 );
                 encode_local_response(
-                    LocalResponse::Error(error).to_http1(true),
+                    LocalResponse::Error(error).to_http1(true, &connection.limits),
                     plan.response_edits(),
                     is_head,
                 )
@@ -185,7 +208,7 @@ pub(crate) fn may_end_head(bytes: &[u8], from: usize, limits: &Limits) -> bool {
 
 impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
     /// Reads more bytes of a head; false if the connection, or its pinned upstream, has ended.
-    async fn read_more(&mut self) -> Result<bool, ProxyError> {
+    async fn read_more(&mut self, close: &mut impl ClosePolicy) -> Result<bool, ProxyError> {
         if !self.buffer.make_room(Purpose::Head) {
             return Err(budget::exhausted());
         }
@@ -193,13 +216,16 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             if self.upstreams.poll_pinned_end(cx).is_ready() {
                 return Poll::Ready(Ok(0));
             }
-            self.buffer.poll_read(self.client, cx)
+            match self.buffer.poll_read(self.client, cx) {
+                Poll::Pending => close.poll_close(true, cx).map(|()| Ok(0)),
+                read => read,
+            }
         });
         Ok(matches!(read.await, Ok(1..)))
     }
 
     /// Reads the next request head; `None` if the client ends the connection first.
-    async fn read_head(&mut self) -> Result<Option<RequestHead>, ProxyError> {
+    async fn read_head(&mut self, close: &mut impl ClosePolicy) -> Result<Option<RequestHead>, ProxyError> {
         loop {
             // Some clients send an empty line after a body.
             let empty_lines =
@@ -209,24 +235,27 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 break;
             }
             self.buffer.release();
-            if !self.read_more().await? {
+            if !self.read_more(close).await? {
                 return Ok(None);
             }
         }
+        close.on_request();
         if let Some(head) =
             parse_request(&self.buffer.bytes, &self.limits).map_err(ProxyError::invalid_request)?
         {
             return Ok(Some(head));
         }
-        Box::pin(timeout(HEAD_TIMEOUT, self.read_rest_of_head())).await.unwrap_or_else(|_| {
-            Err(ProxyError::new(ProxyErrorKind::HeadTimeout, "the request head was not complete after 30 s"))
+        Box::pin(timeout(self.limits.head_timeout(), self.read_rest_of_head())).await.unwrap_or_else(|_| {
+            let seconds = self.limits.head_timeout().as_secs();
+            let details = format!("the request head was not complete after {seconds} s");
+            Err(ProxyError::new(ProxyErrorKind::HeadTimeout, &details))
         })
     }
 
     async fn read_rest_of_head(&mut self) -> Result<Option<RequestHead>, ProxyError> {
         loop {
             let parsed = self.buffer.bytes.len();
-            if !self.read_more().await? {
+            if !self.read_more(&mut ()).await? {
                 return Ok(None);
             }
             if may_end_head(&self.buffer.bytes, parsed, &self.limits)
@@ -238,7 +267,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         }
     }
 
-    /// Forwards one request and its response, with retries.
+    /// Runs the filters of one request, and then answers or forwards it.
     async fn forward<D: Dispatch>(
         &mut self,
         head: RequestHead,
@@ -258,7 +287,17 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             }
             Err(after) => return after,
         }
-        let plan = plan.0.as_deref();
+        self.send(head, plan.0.as_deref(), must_close, dispatch).await
+    }
+
+    /// Applies the plan, and forwards the request and its response, with retries.
+    async fn send(
+        &mut self,
+        head: RequestHead,
+        plan: Option<&RequestPlan>,
+        must_close: bool,
+        dispatch: &mut impl Dispatch,
+    ) -> AfterRequest {
         let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits, dispatch, plan) {
             Ok(request) => request,
             Err(error) => return AfterRequest::Reply(error),
@@ -283,7 +322,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 }
                 Err(after) => return after,
             };
-            let is_pinned = upstream.lease.is_none();
+            let is_pinned = upstream.is_pinned;
             let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive, is_pinned);
             let error = match exchange(self.client, &mut upstream, &mut request, &mut response, dispatch)
                 .await
@@ -309,7 +348,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             };
             let state = RetryState { is_repeated, is_pinned, ..request.retry_state() };
             let attempt = FailedAttempt { upstream, is_client_reused: self.is_reused, request: state };
-            match after_failure(error, attempt, &response, dispatch) {
+            match after_failure(error, attempt, &response, &self.limits, dispatch) {
                 Ok(action) => is_repeated |= action == RetryAction::Repeat,
                 Err(after) => return after,
             }
@@ -354,7 +393,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         // The client of a refused CONNECT may already have sent the tunnel's first bytes.
         let keeps = body.is_done() && head.keep_alive && !head.is_http10 && !head.is_connect && !must_close;
         let length = length.ok().filter(|_| keeps);
-        let bytes = encode_local_response(response.to_http1(length.is_none()), edits, head.is_head);
+        let bytes =
+            encode_local_response(response.to_http1(length.is_none(), &self.limits), edits, head.is_head);
         report(
             dispatch,
             RequestEvent::LocalResponse {
@@ -388,14 +428,15 @@ fn after_failure(
     error: ExchangeError,
     mut attempt: FailedAttempt,
     response: &ResponseForwarder,
+    limits: &Limits,
     dispatch: &mut impl Dispatch,
 ) -> Result<RetryAction, AfterRequest> {
     let is_lost = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
         && !response.has_received_bytes();
     let is_timeout = matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
-    let Upstream { stream, lease } = attempt.upstream;
+    let Upstream { stream, lease, .. } = attempt.upstream;
     let (refusal, reused) = (stream.refusal(), lease.filter(|lease| lease.is_reused()));
-    let is_reused = reused.is_some() || !stream.is_accepted();
+    let is_reused = reused.is_some() || !stream.is_accepted() || stream.is_stale();
     // Whether the connection may have been closing already.
     let was_closing = |lease: &PoolLease| lease.may_have_been_closing(stream.round_trip());
     let is_stale = is_reused && reused.as_ref().is_none_or(was_closing);
@@ -412,6 +453,7 @@ fn after_failure(
     };
     let action = decide_request_retry(trigger, attempt.request);
     let failure = match &refusal {
+        Some(_) if stream.is_stale() => Some(AttemptFailure::Stale),
         Some(refusal) => (action == RetryAction::Resend).then_some(AttemptFailure::Refused(refusal)),
         None if action == RetryAction::Repeat && is_stale => Some(AttemptFailure::Stale),
         None if error.is_upstream_fault() && !attempt.request.has_client_closed => {
@@ -427,7 +469,15 @@ fn after_failure(
     if steps::retries(dispatch, action, RetryLimits::default()) {
         return Ok(action);
     }
-    Err(refusal.map_or_else(|| after_error(error, response), AfterRequest::Reply))
+    // A public client gets 502 where a pod would see its connection end.
+    let is_broken = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken));
+    let terminated = (is_broken && limits.edge.is_some() && !attempt.request.has_client_closed).then(|| {
+        ProxyError::new(ProxyErrorKind::ConnectionTerminated, "the connection ended before the response")
+    });
+    Err(refusal
+        .or(terminated)
+        .filter(|_| !response.has_begun())
+        .map_or_else(|| after_error(error, response), AfterRequest::Reply))
 }
 
 /// Waits for the selector, and takes the pinned connection or one to a picked endpoint.
@@ -439,18 +489,22 @@ async fn checkout(
     scope: ReuseScope,
 ) -> Result<Upstream, AfterRequest> {
     wait(client, request, dispatch, steps::poll_ready).await?;
+    if dispatch.selector().upstream_protocol() == UpstreamProtocol::Http2 && !request.asks_for_tunnel() {
+        let stream = Box::pin(to_http2::open_stream(client, request, dispatch)).await?;
+        return Ok(Upstream { stream, lease: None, is_pinned: false });
+    }
     if let Some(mut stream) = upstreams.take_pinned(dispatch.selector()) {
         if !is_quiet(&mut *stream) {
             close_gracefully(stream);
             return Err(AfterRequest::Linger);
         }
         report(dispatch, RequestEvent::Picked);
-        return Ok(Upstream { stream, lease: None });
+        return Ok(Upstream { stream, lease: None, is_pinned: true });
     }
     let (pool, endpoint) = steps::pick(dispatch).map_err(AfterRequest::Reply)?;
     let (mut lease, pooled) = upstreams.pooled.checkout(pool, scope);
     if let Some(stream) = pooled {
-        return Ok(Upstream { stream, lease: Some(lease) });
+        return Ok(Upstream { stream, lease: Some(lease), is_pinned: false });
     }
     let mut connecting = dispatch.selector().connect(&endpoint);
     let stream = wait(client, request, dispatch, |dispatch, cx| {
@@ -458,7 +512,7 @@ async fn checkout(
     })
     .await?;
     lease.on_connected();
-    Ok(Upstream { stream, lease: Some(lease) })
+    Ok(Upstream { stream, lease: Some(lease), is_pinned: false })
 }
 
 /// Waits for `poll`, unless the client resets first.
@@ -571,9 +625,9 @@ fn after_error(error: ExchangeError, response: &ResponseForwarder) -> AfterReque
             AfterRequest::Reply(ProxyError::invalid_request(error))
         }
         ExchangeError::Response(ResponseError::Invalid(error)) => {
-            let details = format!("the application's response is invalid: {error}");
-            AfterRequest::Reply(ProxyError::new(ProxyErrorKind::BadResponse, &details))
+            AfterRequest::Reply(ProxyError::invalid_response(error))
         }
+        ExchangeError::Request(RequestError::BodyTimeout) => AfterRequest::Reply(ProxyError::body_timeout()),
         ExchangeError::Timeout(error) => AfterRequest::Reply(error),
         ExchangeError::Response(ResponseError::OverBudget) => AfterRequest::Reply(budget::exhausted()),
         ExchangeError::Response(

@@ -4,11 +4,9 @@
 //! the last stream of its GOAWAY, reached no application.
 
 mod body;
-mod client_pools;
 mod client_stream;
 mod edit;
 mod exchange;
-mod frame_size;
 mod go_away;
 mod grpc_message;
 mod grpc_retry;
@@ -17,12 +15,14 @@ mod mirror;
 mod reachability;
 mod replay;
 pub(crate) mod subrequest;
-mod wake;
 
 use crate::dispatch::Dispatch;
 use crate::filter::RequestFilter;
+use crate::idle::{ClosePolicy, IdleTimer};
 use crate::limits::Limits;
+use crate::pool::http1::ClientId;
 use crate::settings;
+use crate::wake::PartWaker;
 use crate::write_batch::BatchedStream;
 use bytes::Bytes;
 use client_stream::ClientStream;
@@ -36,10 +36,9 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
-use wake::PartWaker;
 
+pub use crate::client_pools::ClientPools;
 pub use crate::pool::http2::IsolationPermit;
-pub use client_pools::ClientPools;
 pub use client_stream::accept_any_authority;
 pub(crate) use mirror::forward_mirror;
 pub use reachability::Reachability;
@@ -48,6 +47,8 @@ pub use reachability::Reachability;
 const MAX_ROUNDS: usize = 4;
 /// How long the streams of a closed connection may take to report their outcomes.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a public client without requests may take to acknowledge a GOAWAY, and to read its last frames.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the streams of one client connection share.
 struct ClientConnection<'a> {
@@ -56,13 +57,20 @@ struct ClientConnection<'a> {
     /// `None` if the connection stays open while its destination has no server.
     destination: Option<&'a dyn Reachability>,
     go_away: GoAway,
+    /// Present for a public client. It identifies the client in the pools of HTTP/1 backends.
+    edge_id: Option<ClientId>,
 }
 
 impl<'a> ClientConnection<'a> {
     fn new(limits: Limits, destination: Option<&'a dyn Reachability>) -> Self {
         ClientConnection {
             limits,
-            pools: ClientPools::isolated(limits),
+            pools: if limits.edge.is_some() {
+                ClientPools::shared(limits)
+            } else {
+                ClientPools::isolated(limits)
+            },
+            edge_id: limits.edge.map(|_| ClientId::next()),
             destination,
             go_away: GoAway::default(),
         }
@@ -80,7 +88,19 @@ pub async fn serve<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Di
     filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> Result<(), h2::Error> {
-    serve_streams(stream, first_bytes, &ClientConnection::new(limits, None), filters, dispatch).await
+    serve_streams(stream, first_bytes, &ClientConnection::new(limits, None), (), filters, dispatch).await
+}
+
+/// Like [`serve`], for a public client.
+pub(crate) async fn serve_edge<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
+    stream: &mut C,
+    first_bytes: Vec<u8>,
+    limits: Limits,
+    close: impl ClosePolicy,
+    filters: impl Fn() -> F,
+    dispatch: impl Fn() -> D,
+) -> Result<(), h2::Error> {
+    serve_streams(stream, first_bytes, &ClientConnection::new(limits, None), close, filters, dispatch).await
 }
 
 /// Like [`serve`], but a gRPC client has a connection only while `destination` has a server.
@@ -103,13 +123,14 @@ pub async fn serve_while_reachable<C: AsyncRead + AsyncWrite + Unpin, F: Request
             Admission::Close => return Ok(()),
         }
     }
-    serve_streams(stream, first_bytes, &client, filters, dispatch).await
+    serve_streams(stream, first_bytes, &client, (), filters, dispatch).await
 }
 
 async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
     stream: &mut C,
     first_bytes: Vec<u8>,
     client: &ClientConnection<'_>,
+    mut close: impl ClosePolicy,
     filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> Result<(), h2::Error> {
@@ -118,6 +139,7 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
     let mut connection = settings::server(&client.limits).handshake::<_, Bytes>(stream).await?;
     let mut exchanges = FuturesUnordered::new();
     let (exchanges_waker, connection_waker) = (PartWaker::new(), PartWaker::new());
+    let (mut is_closing, mut closing) = (false, IdleTimer::default());
     let ended = poll_fn(|task| {
         exchanges_waker.unregister();
         connection_waker.unregister();
@@ -136,6 +158,8 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
                     respond.send_reset(h2::Reason::REFUSED_STREAM);
                     continue;
                 }
+                close.on_request();
+                closing.reset();
                 let dispatch = dispatch();
                 if dispatch.closes_connection() {
                     connection.graceful_shutdown();
@@ -147,6 +171,14 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
                 exchanges.push(exchange::forward(request, respond, client, filters(), dispatch));
                 exchanges_waker.wake();
             }
+        }
+        if !is_closing && close.poll_close(exchanges.is_empty(), task).is_ready() {
+            is_closing = true;
+            connection.graceful_shutdown();
+            connection_waker.wake();
+        }
+        if is_closing && exchanges.is_empty() && closing.poll_expired(Some(CLOSE_TIMEOUT), task).is_ready() {
+            return Poll::Ready(Ok(()));
         }
         exchanges_waker.register(task);
         connection_waker.register(task);

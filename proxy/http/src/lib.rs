@@ -5,20 +5,24 @@
 //!
 //! Invariant: without a [`RequestPlan`], the proxy is invisible. Both ends see the messages that they would see without it,
 //! except for the headers `Connection` and `Keep-Alive`, for offers to upgrade to HTTP/2 or TLS, and for ambiguous framing.
-//! There is no default timeout.
+//! There is no default timeout. This does not hold for [`serve_edge`], which limits its clients and translates between versions.
 
 mod attempt;
 mod budget;
+mod client_pools;
 pub mod codec;
 mod dispatch;
+mod edge;
 mod error;
 mod event;
 mod filter;
 mod frame;
+mod frame_size;
 mod hpack;
 pub mod http1;
 pub mod http2;
 mod identity_header;
+mod idle;
 mod limits;
 mod mirror;
 mod mirror_task;
@@ -36,17 +40,20 @@ mod settings;
 mod steps;
 mod stream;
 pub mod subrequest;
+mod translated_body;
+mod wake;
 mod write_batch;
 
 pub use attempt::{AttemptTracker, EndedAttempt};
 pub use dispatch::Dispatch;
+pub use edge::serve_edge;
 pub use error::{ProxyError, ProxyErrorKind};
 pub use event::{AttemptFailure, RequestEvent};
 pub use filter::{
     FilterAction, FilterContext, FilterList, FilterStage, NoFilters, RequestFields, RequestFilter,
 };
 pub use identity_header::IdentityHeader;
-pub use limits::{Limits, PeerBucket};
+pub use limits::{EdgeLimits, Limits, PeerBucket};
 pub use mirror::{MirrorReceiver, MirrorSender, mirror_channel};
 pub use mirror_task::forward_mirror;
 pub use plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
@@ -59,7 +66,7 @@ pub use refuse::refuse;
 pub use repair::check::fuzz_repair;
 pub use request_limiter::{RequestLimiter, RequestPermit};
 pub use sealane_balance::retry::RetryCause;
-pub use selector::{EndpointPin, EndpointSelector};
+pub use selector::{EndpointPin, EndpointSelector, UpstreamProtocol};
 pub use stream::{ConnectFuture, UpstreamStream};
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! What filters do to one request: edits, mirrors, or a response from the proxy itself.
 
 use crate::error::ProxyError;
+use crate::limits::Limits;
 use crate::mirror::MirrorSender;
+use crate::proxy_status::ProxyStatus;
 use crate::refusal::AuthorizerRefusal;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
@@ -75,14 +77,14 @@ impl LocalResponse {
     }
 
     /// The HTTP/1 head and body.
-    pub(crate) fn to_http1(&self, closes: bool) -> (Vec<u8>, Bytes) {
+    pub(crate) fn to_http1(&self, closes: bool, limits: &Limits) -> (Vec<u8>, Bytes) {
         let connection = if closes { "Connection: close\r\n" } else { "" };
         match self {
             LocalResponse::Error(error) => {
-                let (head, body) = error.to_http1_parts(connection);
+                let (head, body) = error.for_client(limits).to_http1_parts(connection);
                 (head.into(), body.into())
             }
-            LocalResponse::Refusal(refusal) => (refusal.to_http1(connection), refusal.sent_body()),
+            LocalResponse::Refusal(refusal) => (refusal.to_http1(connection, limits), refusal.sent_body()),
             LocalResponse::Empty(status) => {
                 let length = if *status == StatusCode::NO_CONTENT { "" } else { "Content-Length: 0\r\n" };
                 (format!("HTTP/1.1 {status}\r\n{length}{connection}\r\n").into(), Bytes::new())
@@ -91,10 +93,12 @@ impl LocalResponse {
     }
 
     /// The HTTP/2 response, and its gRPC status.
-    pub(crate) fn to_http2(&self, is_grpc: bool) -> (Response<()>, Option<u8>) {
+    pub(crate) fn to_http2(&self, is_grpc: bool, limits: &Limits) -> (Response<()>, Option<u8>) {
         match self {
-            LocalResponse::Error(error) => (error.to_http2(is_grpc), is_grpc.then(|| error.grpc_status())),
-            LocalResponse::Refusal(refusal) => refusal.to_http2(is_grpc),
+            LocalResponse::Error(error) => {
+                (error.for_client(limits).to_http2(is_grpc), is_grpc.then(|| error.grpc_status()))
+            }
+            LocalResponse::Refusal(refusal) => refusal.to_http2(is_grpc, limits),
             LocalResponse::Empty(status) => {
                 let mut response = Response::new(());
                 *response.status_mut() = *status;
@@ -155,6 +159,11 @@ pub(crate) fn header_names_edit<'a>(
     }
     let names: BTreeSet<_> = names.filter(|name| !name.is_empty()).map(<[u8]>::to_ascii_lowercase).collect();
     Some(HeaderEdit::add(name.clone(), Vec::from_iter(names).join(&b", "[..])))
+}
+
+/// The edits that keep the details of a called sidecar's error from a public client.
+pub(crate) fn hide_details(error: ProxyStatus<'_>) -> [HeaderEdit; 2] {
+    [HeaderEdit::set("Proxy-Status", error.without_details()), HeaderEdit::remove("grpc-message")]
 }
 
 /// Applies edits to the headers of an HTTP/2 response.

@@ -1,6 +1,6 @@
 //! Reads the `Proxy-Status` header of an error response that a Sealane proxy wrote.
 
-use crate::codec::head;
+use crate::codec::{BodyFraming, head};
 use http::HeaderMap;
 use sealane_balance::outcome::Outcome;
 
@@ -54,6 +54,17 @@ impl<'a> ProxyStatus<'a> {
     #[must_use]
     pub fn details(self) -> Option<String> {
         Some(String::from_utf8_lossy(self.0.split(|byte| *byte == b'"').nth(1)?).into_owned())
+    }
+
+    /// The header's value without the details, for a public client.
+    pub(crate) fn without_details(self) -> Vec<u8> {
+        [b"sealane; error=", self.error_type().unwrap_or_default()].concat()
+    }
+
+    /// Whether an HTTP/1 body with this framing is the line that repeats the details.
+    pub(crate) fn is_repeated_in(self, body: BodyFraming) -> bool {
+        !self.is_authorizer_refusal()
+            && self.details().is_some_and(|details| body == BodyFraming::Length(details.len() as u64 + 1))
     }
 
     /// The meaning of a called sidecar's error. `None` for an error that only calling proxies write: the application has

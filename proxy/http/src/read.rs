@@ -1,17 +1,15 @@
 //! Reads from a client through a per-thread buffer, so that a connection holds only the bytes that it has received.
 
 use crate::codec::detect::{Detection, MAX_DETECT_BYTES, detect};
+use crate::limits::HEAD_TIMEOUT;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, timeout_at};
 
-/// How long a client may take for a request head, from its first byte.
-pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most bytes of one read.
 pub(crate) const MAX_READ_BYTES: usize = 60 * 1024;
 

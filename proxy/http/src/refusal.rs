@@ -1,6 +1,7 @@
 //! The response with which an external authorizer refuses a request, as the client gets it.
 
 use crate::error::ProxyError;
+use crate::limits::Limits;
 use crate::proxy_status::AUTHORIZER_PARAMETER;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -27,8 +28,8 @@ impl AuthorizerRefusal {
         if self.allows_body() { self.body.clone() } else { Bytes::new() }
     }
 
-    fn proxy_status(&self) -> String {
-        self.error.proxy_status() + AUTHORIZER_PARAMETER
+    fn proxy_status(&self, limits: &Limits) -> String {
+        self.error.for_client(limits).proxy_status() + AUTHORIZER_PARAMETER
     }
 
     fn grpc_status(&self) -> u8 {
@@ -40,9 +41,10 @@ impl AuthorizerRefusal {
     }
 
     /// The HTTP/1 head, with the header lines `more`.
-    pub(crate) fn to_http1(&self, more: &str) -> Vec<u8> {
-        let mut head = format!("HTTP/1.1 {}\r\nProxy-Status: {}\r\n{more}", self.status, self.proxy_status())
-            .into_bytes();
+    pub(crate) fn to_http1(&self, more: &str, limits: &Limits) -> Vec<u8> {
+        let mut head =
+            format!("HTTP/1.1 {}\r\nProxy-Status: {}\r\n{more}", self.status, self.proxy_status(limits))
+                .into_bytes();
         for (name, value) in &self.headers {
             [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"]
                 .iter()
@@ -56,14 +58,14 @@ impl AuthorizerRefusal {
     }
 
     /// The HTTP/2 head, and its gRPC status.
-    pub(crate) fn to_http2(&self, is_grpc: bool) -> (Response<()>, Option<u8>) {
-        let mut response = self.error.to_http2(is_grpc);
+    pub(crate) fn to_http2(&self, is_grpc: bool, limits: &Limits) -> (Response<()>, Option<u8>) {
+        let mut response = self.error.for_client(limits).to_http2(is_grpc);
         if is_grpc {
             response.headers_mut().insert("grpc-status", u16::from(self.grpc_status()).into());
         } else {
             *response.status_mut() = self.status;
         }
-        crate::error::insert(response.headers_mut(), "proxy-status", self.proxy_status());
+        crate::error::insert(response.headers_mut(), "proxy-status", self.proxy_status(limits));
         for (name, value) in &self.headers {
             if !(is_grpc && ["content-", "grpc-"].iter().any(|prefix| name.as_str().starts_with(prefix))) {
                 response.headers_mut().append(name, value.clone());

@@ -20,10 +20,27 @@ pub struct EndpointPin {
     pub pod: Option<u64>,
 }
 
+/// The HTTP version in which a request goes to its backend.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum UpstreamProtocol {
+    /// The client's version.
+    #[default]
+    AsClient,
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2 with prior knowledge. An HTTP/1 upgrade, such as a WebSocket, stays HTTP/1.
+    Http2,
+}
+
 /// Selects the endpoints for the attempts of one request.
 pub trait EndpointSelector: Send {
     /// What [`Self::connect`] needs to know about a picked endpoint.
     type Endpoint: Send + Sync;
+
+    /// The backend's HTTP version. Called after the filters, by [`serve_edge`](crate::serve_edge) and for mirrors.
+    fn upstream_protocol(&self) -> UpstreamProtocol {
+        UpstreamProtocol::AsClient
+    }
 
     /// Ready when the next attempt may begin: after an injected delay, a circuit breaker's queue or a retry's backoff.
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {

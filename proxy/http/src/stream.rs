@@ -24,6 +24,11 @@ pub trait UpstreamStream: AsyncBufRead + AsyncWrite + Any + Unpin + Send {
     /// After an I/O error: the reason, if provably no byte reached an application.
     fn refusal(&self) -> Option<ProxyError>;
 
+    /// After an I/O error of an HTTP/2 stream: whether its pooled connection ended, which says nothing about the endpoint.
+    fn is_stale(&self) -> bool {
+        false
+    }
+
     /// Whether the connection may carry another request.
     fn is_reusable(&mut self) -> bool;
 

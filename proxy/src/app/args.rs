@@ -281,6 +281,7 @@ impl Args {
             max_headers: self.http_max_headers,
             max_streams: self.http_max_streams,
             peer: None,
+            edge: None,
         }
     }
 
@@ -410,7 +411,8 @@ mod tests {
         assert_eq!(parse("gateway", &ports).unwrap().inapplicable_flag().unwrap().0, ports[0]);
         assert_eq!(parse("sidecar", &[]).unwrap().http_limits(), Limits::default());
         let limits = ["--http-max-head-bytes=8192", "--http-max-headers=50", "--http-max-streams=100"];
-        let expected = Limits { max_head_bytes: 8192, max_headers: 50, max_streams: 100, peer: None };
+        let expected =
+            Limits { max_head_bytes: 8192, max_headers: 50, max_streams: 100, peer: None, edge: None };
         assert_eq!(parse("gateway", &limits).unwrap().http_limits(), expected);
         for invalid in ["http", "0", "80,65536"] {
             let error = parse("sidecar", &[ports[0], invalid]).map(drop).unwrap_err().to_string();

@@ -18,6 +18,9 @@ pub struct BodyScanner {
     /// The bytes so far of the chunk size line, or of all trailers.
     framing_bytes: usize,
     max_trailer_bytes: usize,
+    /// The sum of the chunk sizes so far.
+    chunk_bytes: u64,
+    max_body_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +57,12 @@ enum Line {
 impl BodyScanner {
     /// A strict scanner for the body of a request.
     pub fn request(framing: BodyFraming, limits: &Limits) -> Self {
-        Self { is_strict: true, ..Self::response(framing, limits) }
+        let max_body_bytes = limits.max_body_bytes();
+        let mut scanner = Self { is_strict: true, max_body_bytes, ..Self::response(framing, limits) };
+        if matches!(framing, BodyFraming::Length(length) if length > max_body_bytes) {
+            scanner.state = State::Failed(ParseError::BodyTooLarge(max_body_bytes));
+        }
+        scanner
     }
 
     /// A tolerant scanner for the body of a response.
@@ -65,7 +73,14 @@ impl BodyScanner {
             BodyFraming::Chunked => State::Line(Line::SizeStart),
             BodyFraming::UntilClose => State::UntilClose,
         };
-        Self { state, is_strict: false, framing_bytes: 0, max_trailer_bytes: limits.max_head_bytes }
+        Self {
+            state,
+            is_strict: false,
+            framing_bytes: 0,
+            max_trailer_bytes: limits.max_head_bytes,
+            chunk_bytes: 0,
+            max_body_bytes: u64::MAX,
+        }
     }
 
     /// Consumes the bytes that belong to the body, and returns how many: all, unless the body ends inside them.
@@ -94,8 +109,33 @@ impl BodyScanner {
         self.scan_until(bytes, Self::is_at_trailer_start)
     }
 
+    /// Like [`Self::scan`], but stops where payload or the next line of the trailers begins.
+    pub(crate) fn scan_framing(&mut self, bytes: &[u8]) -> Result<usize, ParseError> {
+        self.scan_until(bytes, |scanner| scanner.is_at_payload() || scanner.is_at_trailer_start())
+    }
+
+    /// How many of the next `available` bytes are payload.
+    pub(crate) fn payload_length(&self, available: usize) -> usize {
+        match self.state {
+            State::Length(remaining) | State::ChunkData(remaining) => {
+                remaining.min(available as u64) as usize
+            }
+            State::UntilClose => available,
+            _ => 0,
+        }
+    }
+
+    /// Takes the close of the connection. Returns whether that is what ends the body.
+    pub(crate) fn end_by_close(&mut self) -> bool {
+        let ends = self.state == State::UntilClose;
+        if ends {
+            self.state = State::Done;
+        }
+        ends
+    }
+
     /// Whether the next byte begins a trailer, or the empty line after the trailers.
-    pub(super) fn is_at_trailer_start(&self) -> bool {
+    pub(crate) fn is_at_trailer_start(&self) -> bool {
         self.state == State::Line(Line::TrailerStart)
     }
 
@@ -190,6 +230,10 @@ impl BodyScanner {
             Line::SizeStart => Err(Invalid("empty chunk size")),
             Line::Size(size) | Line::AfterSize(size) | Line::Extension(size) => {
                 self.framing_bytes = 0;
+                self.chunk_bytes = self.chunk_bytes.saturating_add(size);
+                if self.chunk_bytes > self.max_body_bytes {
+                    return Err(ParseError::BodyTooLarge(self.max_body_bytes));
+                }
                 Ok(if size == 0 { State::Line(Line::TrailerStart) } else { State::ChunkData(size) })
             }
             // Some parsers continue a quoted string on the next line.

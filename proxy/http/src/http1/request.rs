@@ -12,6 +12,7 @@ use crate::codec::{
 };
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::idle::IdleTimer;
 use crate::limits::Limits;
 use crate::plan::{HeaderEdit, RequestPlan};
 use crate::stream::UpstreamStream;
@@ -30,6 +31,8 @@ pub(super) enum RequestError {
     Invalid(ParseError),
     /// The client reset its connection.
     ClientGone,
+    /// A public client paused for too long inside the body.
+    BodyTimeout,
 }
 
 /// The state of the upstream connection's write side.
@@ -61,6 +64,7 @@ pub(super) struct RequestForwarder<'a> {
     /// Whether to half-close the upstream connection after the request, although the client has not.
     must_half_close: bool,
     write_state: WriteState,
+    pause: IdleTimer,
 }
 
 impl<'a> RequestForwarder<'a> {
@@ -93,16 +97,20 @@ impl<'a> RequestForwarder<'a> {
             head.len -= line.len();
             buffer.bytes.drain(line);
         }
+        if head.is_connect && (identity.is_some() || limits.edge.is_some()) {
+            // Many servers answer it with 200 like any request, and then read the tunnel's bytes as further requests.
+            let details = "CONNECT is not allowed on this port";
+            let request = RequestView::new(&buffer.bytes[..head.len]);
+            return Err(ProxyError::new(ProxyErrorKind::Denied, details).for_request(&request));
+        }
         if let Some(identity) = identity {
-            if head.is_connect {
-                // Many servers answer it with 200 like any request, and then read the tunnel's bytes as further requests.
-                let details = "CONNECT is not allowed on this port";
-                let request = RequestView::new(&buffer.bytes[..head.len]);
-                return Err(ProxyError::new(ProxyErrorKind::Denied, details).for_request(&request));
-            }
             replace_header(&mut buffer.bytes, &mut head, &identity.name, identity.value.as_ref());
         }
-        let upgrade = UpgradeOffer::of(&head, &buffer.bytes);
+        let upgrade = match UpgradeOffer::of(&head, &buffer.bytes) {
+            // The requests inside this tunnel would bypass the routes and the access rules.
+            UpgradeOffer::DockerSession if limits.edge.is_some() => UpgradeOffer::None,
+            offer => offer,
+        };
         if upgrade != UpgradeOffer::DockerSession {
             remove_http_upgrades(&mut buffer.bytes, &mut head);
         }
@@ -122,6 +130,7 @@ impl<'a> RequestForwarder<'a> {
             has_client_closed: false,
             must_half_close: false,
             write_state: WriteState::Flushed,
+            pause: IdleTimer::default(),
         };
         request.copy_to_mirrors(0);
         request.scan().map_err(ProxyError::invalid_request)?;
@@ -160,6 +169,7 @@ impl<'a> RequestForwarder<'a> {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         self.has_client_closed = ready!(self.buffer.poll_read(client, cx))? == 0;
+        self.pause.reset();
         Poll::Ready(Ok(()))
     }
 
@@ -206,6 +216,12 @@ impl<'a> RequestForwarder<'a> {
                 (self.scanned, self.sent, self.is_replayable) = (0, 0, false);
             }
             match self.poll_read(client, cx) {
+                Poll::Pending
+                    if !self.body.is_done()
+                        && self.pause.poll_expired(self.limits.body_timeout(), cx).is_ready() =>
+                {
+                    return Err(RequestError::BodyTimeout);
+                }
                 Poll::Pending => break,
                 Poll::Ready(read) => read.map_err(|_| RequestError::ClientGone)?,
             }
@@ -297,6 +313,7 @@ impl<'a> RequestForwarder<'a> {
     /// Prepares to send a replayable request again.
     pub(super) fn rewind(&mut self) {
         (self.sent, self.write_state) = (0, WriteState::Flushed);
+        self.pause.reset();
     }
 
     /// Removes the request from the buffer.

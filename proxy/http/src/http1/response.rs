@@ -7,6 +7,7 @@ use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
+use crate::plan::{HeaderEdit, hide_details};
 use crate::proxy_status::ProxyStatus;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, report};
@@ -54,6 +55,8 @@ pub(super) struct ResponseForwarder {
     needs_half_close: bool,
     is_upgrade: bool,
     is_authorizer_refusal: bool,
+    /// Whether the body has details that a public client must not see.
+    discards_body: bool,
     has_received_bytes: bool,
     has_upstream_closed: bool,
 }
@@ -130,6 +133,9 @@ impl ResponseForwarder {
             let written = ready!(poll_write_some(client, &self.output, cx))?;
             self.output.drain(..written);
         }
+        if self.discards_body {
+            Pin::new(&mut *upstream).consume(std::mem::take(&mut self.scanned));
+        }
         while self.scanned > 0 {
             let bytes = ready!(poll_received(upstream, cx))?;
             let written = ready!(poll_write_some(client, &bytes[..self.scanned.min(bytes.len())], cx))?;
@@ -184,11 +190,17 @@ impl ResponseForwarder {
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body, request.limits);
-        self.is_authorizer_refusal = ProxyStatus::of_http1(head.status, &received[..head.len])
+        let sidecar_error = ProxyStatus::of_http1(head.status, &received[..head.len]);
+        self.is_authorizer_refusal = sidecar_error
             .is_some_and(|error| steps::report_sidecar_error(dispatch, error, head.status, None));
         let mut edits = Cow::Borrowed(request.response_edits());
         if let Some(edit) = dispatch.selector().response_edit(head.status) {
             edits.to_mut().push(edit);
+        }
+        if let Some(error) = sidecar_error.filter(|_| request.limits.edge.is_some()) {
+            self.discards_body = error.is_repeated_in(head.body);
+            edits.to_mut().extend(hide_details(error));
+            edits.to_mut().extend(self.discards_body.then(|| HeaderEdit::set("Content-Length", "0")));
         }
         let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous || !edits.is_empty();
         let mut body_start = &received[head.len..];
@@ -202,7 +214,9 @@ impl ResponseForwarder {
             if !edits.is_empty() {
                 edit_response(&std::mem::take(&mut self.output), &edits, &mut self.output);
             }
-            self.output.extend_from_slice(&received[head.len..end]);
+            if !self.discards_body {
+                self.output.extend_from_slice(&received[head.len..end]);
+            }
             end - earlier
         } else if earlier > 0 {
             self.output.extend_from_slice(&received[..end]);

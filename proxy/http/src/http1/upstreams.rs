@@ -17,8 +17,9 @@ const MAX_PINNED_CONNECTIONS: usize = 8;
 /// The connection of one attempt.
 pub(super) struct Upstream {
     pub(super) stream: Box<dyn UpstreamStream>,
-    /// `None` if the connection is pinned.
+    /// `None` if the connection is pinned, or is an HTTP/2 stream.
     pub(super) lease: Option<PoolLease>,
+    pub(super) is_pinned: bool,
 }
 
 pub(super) struct ClientUpstreams {
@@ -78,9 +79,10 @@ impl ClientUpstreams {
         request: &RequestForwarder<'_>,
         response: &ResponseForwarder,
     ) -> Option<Box<dyn UpstreamStream>> {
-        let Upstream { stream, lease } = upstream;
+        let Upstream { stream, lease, is_pinned } = upstream;
+        let is_http2 = lease.is_none() && !is_pinned;
         match lease.filter(|_| !request.head.pins_connection) {
-            _ if !request.is_sent() => drop(stream),
+            _ if is_http2 || !request.is_sent() => drop(stream),
             _ if response.announces_close() => close_after_peer(stream),
             _ if !request.keeps_upstream() || !response.keeps_upstream() => close_gracefully(stream),
             Some(lease) => {

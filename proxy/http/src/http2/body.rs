@@ -3,20 +3,25 @@
 //! Invariant: flow-control credit goes back to the sender only for data that was passed on, so a stream buffers at most one
 //! window. The exception is one incomplete gRPC message, which counts in the buffer budget.
 
-use super::frame_size::FrameSizer;
 use super::grpc_message::MessageTracker;
 use super::replay::ReplayCopy;
+use crate::codec::ParseError;
 use crate::dispatch::Dispatch;
+use crate::error::ProxyError;
 use crate::event::RequestEvent;
+use crate::frame_size::FrameSizer;
 use crate::identity_header::remove_forged;
+use crate::idle::IdleTimer;
 use crate::limits::PeerBucket;
 use crate::mirror::MirrorSender;
 use crate::proxy_status::ProxyStatus;
+use crate::translated_body::{BodyPart, MAX_PART_BYTES};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, Request};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 /// While data waits, credit goes back in steps of at least this size. Servers count small WINDOW_UPDATE frames as overhead.
 const MIN_CREDIT_BYTES: usize = 16 * 1024;
@@ -47,6 +52,26 @@ pub(super) enum BodyError {
     Send,
     /// The proxy's memory budget is exhausted.
     OverBudget,
+    /// A public client has exceeded a limit.
+    Limit(ProxyError),
+}
+
+/// The limits on the request body of a public client.
+struct BodyLimits {
+    received: u64,
+    max_bytes: u64,
+    pause_timeout: Option<Duration>,
+    pause: IdleTimer,
+}
+
+impl BodyLimits {
+    fn count(&mut self, bytes: usize) -> Result<(), ParseError> {
+        if bytes > 0 {
+            self.pause.reset();
+        }
+        self.received += bytes as u64;
+        if self.received > self.max_bytes { Err(ParseError::BodyTooLarge(self.max_bytes)) } else { Ok(()) }
+    }
 }
 
 /// Whether any of a body has moved since the last look.
@@ -79,6 +104,7 @@ pub(super) struct BodyForwarder {
     /// The credit for sent data that is not returned yet.
     pending_credit: usize,
     mirrors: Box<[MirrorSender]>,
+    limits: Option<Box<BodyLimits>>,
 }
 
 impl BodyForwarder {
@@ -105,7 +131,52 @@ impl BodyForwarder {
             credited: 0,
             pending_credit: 0,
             mirrors: Box::default(),
+            limits: None,
         }
+    }
+
+    /// Limits the size of the body and the sender's pauses. Call it before any data is sent.
+    pub(super) fn limit(
+        &mut self,
+        max_bytes: u64,
+        pause_timeout: Option<Duration>,
+    ) -> Result<(), ParseError> {
+        let mut limits = BodyLimits { received: 0, max_bytes, pause_timeout, pause: IdleTimer::default() };
+        limits.count(self.queue.len())?;
+        self.limits = (!self.is_received).then(|| Box::new(limits));
+        Ok(())
+    }
+
+    /// Takes the next queued part, for a receiver that is no HTTP/2 stream. [`Self::poll_queue`] fills the queue.
+    pub(super) fn take_part(&mut self) -> Poll<BodyPart> {
+        if self.queue.is_empty() {
+            self.queue = BytesMut::new();
+            return if self.is_received {
+                Poll::Ready(BodyPart::End(self.trailers.take()))
+            } else {
+                Poll::Pending
+            };
+        }
+        let data = self.queue.split_to(self.queue.len().min(MAX_PART_BYTES)).freeze();
+        self.pending_credit += data.len();
+        self.return_credit();
+        Poll::Ready(BodyPart::Data(data))
+    }
+
+    /// Counts the rest of the body in the memory budget, if there is any.
+    pub(super) fn track_rest(&mut self, dispatch: &impl Dispatch) {
+        if self.budget.is_none() && !(self.is_received && self.queue.is_empty()) {
+            self.budget = Some(dispatch.track_buffer(self.receive.flow_control().clone()));
+        }
+    }
+
+    /// Queues what arrives. Fails if the memory budget ends a body that it counts.
+    pub(super) fn poll_queue(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
+        while let Poll::Ready(Some(data)) = self.poll_data(cx)? {
+            self.queue.extend_from_slice(&data);
+        }
+        let is_over = self.budget.as_mut().is_some_and(|budget| budget.as_mut().poll(cx).is_ready());
+        if is_over { Err(BodyError::OverBudget) } else { Ok(()) }
     }
 
     /// Passes on only whole gRPC messages, so that [`Self::end_with`] can add a status at any time.
@@ -131,7 +202,7 @@ impl BodyForwarder {
     }
 
     /// How much of the queue is not held back.
-    fn sendable(&self) -> usize {
+    pub(super) fn sendable(&self) -> usize {
         self.queue.len() - if self.is_received { 0 } else { self.messages.held() }
     }
 
@@ -191,6 +262,9 @@ impl BodyForwarder {
             return Poll::Ready(Ok(None));
         }
         let data = ready!(self.receive.poll_data(cx)).transpose().map_err(BodyError::Receive)?;
+        if let (Some(limits), Some(data)) = (&mut self.limits, &data) {
+            limits.count(data.len()).map_err(|error| BodyError::Limit(ProxyError::invalid_request(error)))?;
+        }
         if data.is_none() {
             self.trailers = ready!(self.receive.poll_trailers(cx)).map_err(BodyError::Receive)?;
             self.grpc_status = self.trailers.as_ref().and_then(grpc_status);
@@ -227,7 +301,9 @@ impl BodyForwarder {
             if self.sendable() == 0 && self.try_hold() {
                 return Poll::Pending;
             }
-            let Poll::Ready(length) = self.sizer.poll_length(send, self.sendable(), cx)? else {
+            let Poll::Ready(length) =
+                self.sizer.poll_length(send, self.sendable(), cx).map_err(|_| BodyError::Send)?
+            else {
                 return self.poll_budget(dispatch, cx).map(Err);
             };
             let data = self.queue.split_to(length).freeze();
@@ -251,7 +327,12 @@ impl BodyForwarder {
             };
             ended.map_err(|_| BodyError::Send)?;
         }
-        if self.is_sent { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if self.is_sent {
+            return Poll::Ready(Ok(()));
+        }
+        let Some(limits) = &mut self.limits else { return Poll::Pending };
+        ready!(limits.pause.poll_expired(limits.pause_timeout, cx));
+        Poll::Ready(Err(BodyError::Limit(ProxyError::body_timeout())))
     }
 
     /// While there is no stream to send to: queues what arrives, so that the memory budget counts it.
@@ -260,9 +341,7 @@ impl BodyForwarder {
         dispatch: &impl Dispatch,
         cx: &mut Context<'_>,
     ) -> Result<(), BodyError> {
-        while let Poll::Ready(Some(data)) = self.poll_data(cx)? {
-            self.queue.extend_from_slice(&data);
-        }
+        self.poll_queue(cx)?;
         match self.poll_budget(dispatch, cx) {
             Poll::Ready(error) => Err(error),
             Poll::Pending => Ok(()),
@@ -308,8 +387,8 @@ impl BodyForwarder {
     }
 
     fn poll_budget(&mut self, dispatch: &impl Dispatch, cx: &mut Context<'_>) -> Poll<BodyError> {
-        if self.budget.is_none() && self.queue.len() >= TRACKED_BUFFER_BYTES {
-            self.budget = Some(dispatch.track_buffer(self.receive.flow_control().clone()));
+        if self.queue.len() >= TRACKED_BUFFER_BYTES {
+            self.track_rest(dispatch);
         }
         self.budget
             .as_mut()

@@ -6,13 +6,13 @@ use crate::codec::detect::HTTP2_PREFACE;
 use crate::frame::rewriter::{FrameEdit, FrameRewriter};
 use crate::frame::{self, ACK, FRAME_HEADER_BYTES, FrameHeader, PING};
 use crate::limits::{Limits, PeerBucket};
-use crate::read::HEAD_TIMEOUT;
 use crate::repair::BlockRepairer;
 use crate::repair::request::RequestRules;
 use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -47,7 +47,9 @@ pub(super) struct ClientStream<S, P> {
     prefix: Bytes,
     stream: S,
     frames: FrameRewriter,
-    requests: Box<BlockRepairer<RequestRules>>,
+    /// `None` for a public client, whose requests get no repair.
+    requests: Option<Box<BlockRepairer<RequestRules>>>,
+    head_timeout: Duration,
     pings: P,
     /// Present only once a read has had to wait inside the current head.
     unfinished: Option<(Pin<Box<Sleep>>, Reservation)>,
@@ -71,7 +73,8 @@ impl<S, P: PingGate> ClientStream<S, P> {
             prefix: first_bytes.into(),
             stream,
             frames: FrameRewriter::incoming(HTTP2_PREFACE.len(), limits),
-            requests: Box::new(BlockRepairer::new(limits)),
+            requests: limits.edge.is_none().then(|| Box::new(BlockRepairer::new(limits))),
+            head_timeout: limits.head_timeout(),
             pings,
             unfinished: None,
             peer: limits.peer,
@@ -86,14 +89,15 @@ impl<S, P: PingGate> ClientStream<S, P> {
         }
         let (deadline, reservation) = self
             .unfinished
-            .get_or_insert_with(|| (Box::pin(sleep(HEAD_TIMEOUT)), Reservation::new(self.peer)));
+            .get_or_insert_with(|| (Box::pin(sleep(self.head_timeout)), Reservation::new(self.peer)));
         if !reservation.try_cover(self.frames.unfinished_bytes(), Purpose::Head) {
             return Poll::Ready(io::Error::other(
                 "the buffer budget has no room for an unfinished HTTP/2 head",
             ));
         }
         ready!(deadline.as_mut().poll(cx));
-        Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "an HTTP/2 head was not complete after 30 s"))
+        let message = format!("an HTTP/2 head was not complete after {} s", self.head_timeout.as_secs());
+        Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, message))
     }
 }
 
@@ -106,7 +110,7 @@ impl<S: AsyncRead + Unpin, P: PingGate> AsyncRead for ClientStream<S, P> {
             }
             let edit = |header, head: &[u8]| match ping_payload(header, head) {
                 Some(payload) if this.pings.hold(payload) => FrameEdit::Replace(Vec::new()),
-                _ => this.requests.edit(header, head),
+                _ => this.requests.as_mut().map_or(FrameEdit::Keep, |requests| requests.edit(header, head)),
             };
             let heads = this.frames.heads();
             let read = if this.prefix.is_empty() {

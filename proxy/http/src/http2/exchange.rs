@@ -2,33 +2,37 @@
 
 mod local_response;
 mod response;
+mod to_http1;
 
 use super::ClientConnection;
 use super::body::{BodyError, BodyForwarder, grpc_status};
-use super::client_pools::PendingCheckout;
 use super::edit::{RequestView, check_host, edit_request};
 use super::go_away::GoAwayReason;
 use super::grpc_retry;
 use super::reachability::has_channel_state;
 use crate::attempt::is_cancellation;
 use crate::budget::{self, Purpose, Reservation};
+use crate::client_pools::{PendingCheckout, head_size};
+use crate::codec::ParseError;
+use crate::codec::translate::{check_request, content_length};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
 use crate::identity_header::remove_forged;
 use crate::plan::{LazyPlan, LocalResponse};
+use crate::pool::http1::PoolClient;
 use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::proxy_status::ProxyStatus;
 use crate::repair::carrier;
-use crate::selector::EndpointSelector;
+use crate::selector::{EndpointSelector, UpstreamProtocol};
 use crate::steps::{self, FilterRun, or_timeout, report};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Method, Request, Response};
 use sealane_balance::retry::{
     Pushback, RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry,
 };
@@ -36,10 +40,8 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use to_http1::is_websocket;
 use tokio::time::Instant;
-
-/// What the pseudo-headers add to the size of a head at most, apart from their target and authority.
-const PSEUDO_HEADER_BYTES: usize = 256;
 
 /// Why a request ends without the application's complete response.
 enum ExchangeError {
@@ -117,6 +119,10 @@ pub(super) fn forward<'a, D: Dispatch>(
         deadline: None,
     };
     carrier::prepare_request(&mut exchange.head);
+    if client.edge_id.is_some() && is_websocket(&exchange.head) {
+        // Routes and access rules see the method that the backend gets.
+        *exchange.head.method_mut() = Method::GET;
+    }
     async move {
         match exchange.run_filters().await {
             Ok(FilterAction::Continue) => {}
@@ -124,6 +130,17 @@ pub(super) fn forward<'a, D: Dispatch>(
                 return Box::pin(exchange.send_local_response(response)).await;
             }
             Err(error) => return exchange.fail(error),
+        }
+        if let Some(id) = client.edge_id {
+            if exchange.dispatch.selector().upstream_protocol() == UpstreamProtocol::Http1
+                || is_websocket(&exchange.head)
+            {
+                let forwarded = Box::pin(exchange.forward_to_http1(PoolClient::sharing(id))).await;
+                return forwarded.unwrap_or_else(|error| exchange.fail(error));
+            }
+            if let Err(error) = exchange.apply_edge_limits() {
+                return exchange.fail(ProxyError::invalid_request(error).into());
+            }
         }
         if let Err(error) = exchange.apply_plan() {
             return exchange.fail(error.into());
@@ -136,9 +153,9 @@ pub(super) fn forward<'a, D: Dispatch>(
         let forwarded = poll_fn(|cx| exchange.poll_response(open, cx)).await;
         let abort = exchange.end_response(open, forwarded);
         // Box the future, so that the requests that do not need it stay small.
-        let Some(aborting) = abort.and_then(|abort| {
-            Some(Box::pin(response.take()?.abort(abort, &client.pools, &mut exchange.dispatch)))
-        }) else {
+        let Some(aborting) = abort
+            .and_then(|abort| Some(Box::pin(response.take()?.abort(abort, client, &mut exchange.dispatch))))
+        else {
             return;
         };
         aborting.await;
@@ -149,18 +166,9 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// About the memory of a head. Each header has an overhead of 32 bytes, as in SETTINGS_MAX_HEADER_LIST_SIZE.
-fn head_size(head: &Request<()>) -> usize {
-    let headers = head.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
-    let authority = head.uri().authority().map_or(0, |authority| authority.as_str().len());
-    PSEUDO_HEADER_BYTES
-        + authority
-        + headers.sum::<usize>()
-        + head.uri().path_and_query().map_or(0, |target| target.as_str().len())
-}
-
 fn request_error(error: BodyError) -> ExchangeError {
     match error {
+        BodyError::Limit(error) => ExchangeError::Reply(error),
         BodyError::Receive(error) => ExchangeError::Cancelled(reset_reason(&error).unwrap_or(Reason::CANCEL)),
         BodyError::Send => ExchangeError::Cancelled(Reason::CANCEL),
         BodyError::OverBudget => ExchangeError::OverBudget,
@@ -212,6 +220,16 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             }
             self.or_cancelled(action, cx)
         })
+    }
+
+    /// Checks a public request to an HTTP/2 backend, and limits its body. A gRPC stream may pause for any time.
+    fn apply_edge_limits(&mut self) -> Result<(), ParseError> {
+        check_request(&self.head)?;
+        let limits = &self.client.limits;
+        if content_length(self.head.headers())? > Some(limits.max_body_bytes()) {
+            return Err(ParseError::BodyTooLarge(limits.max_body_bytes()));
+        }
+        self.request_body.limit(limits.max_body_bytes(), limits.body_timeout().filter(|_| !self.is_grpc))
     }
 
     /// Edits the head as the filters have planned, sets the identity header, and starts the mirrors' copies.
@@ -328,7 +346,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
 
     /// Tells the client that the request was not processed, because the connection to its server has ended.
     fn refuse(&mut self) {
-        if self.is_repeated_by_client() {
+        if self.is_repeated_by_client() && self.client.edge_id.is_none() {
             self.client.go_away.send(GoAwayReason::ServerGone);
         }
         self.respond.send_reset(Reason::REFUSED_STREAM);
@@ -550,7 +568,9 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 report(&mut self.dispatch, RequestEvent::Aborted(&budget::exhausted()));
                 return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM);
             }
-            ExchangeError::Reply(error) if error.kind == ProxyErrorKind::ConnectionRefused => {
+            ExchangeError::Reply(error)
+                if error.kind == ProxyErrorKind::ConnectionRefused && self.client.edge_id.is_none() =>
+            {
                 return self.refuse();
             }
             ExchangeError::Reply(error) => error,

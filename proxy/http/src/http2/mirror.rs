@@ -1,11 +1,11 @@
 //! Sends the copy of an HTTP/2 request to a mirror, in one attempt, and discards the response.
 
 use super::ClientPools;
-use super::body::{BodyError, grpc_status, sidecar_error};
+use super::body::{grpc_status, sidecar_error};
 use super::exchange::report_broken;
-use super::frame_size::FrameSizer;
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
+use crate::frame_size::{FrameSizer, StreamClosed};
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
 use crate::pool::http2::CheckoutError;
@@ -56,7 +56,7 @@ async fn send_body(copy: &MirrorReceiver, send: &mut SendStream<Bytes>) -> Optio
     let mut sizer = FrameSizer::new();
     loop {
         let next = poll_fn(|cx| match ready!(copy.poll_backlog(cx)) {
-            0 => Poll::Ready(Ok::<_, BodyError>(None)),
+            0 => Poll::Ready(Ok::<_, StreamClosed>(None)),
             queued => copy.poll_data(ready!(sizer.poll_length(send, queued, cx))?, cx).map(Ok),
         });
         let Some(data) = next.await.ok()? else { break };

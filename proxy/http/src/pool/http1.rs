@@ -21,10 +21,10 @@ const HALF_CLOSE_PERIOD: Duration = Duration::from_millis(5);
 
 /// Identifies a client connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct ClientId(u64);
+pub(crate) struct ClientId(u64);
 
 impl ClientId {
-    fn next() -> Self {
+    pub(crate) fn next() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         ClientId(NEXT.fetch_add(1, Ordering::Relaxed))
     }
@@ -91,6 +91,8 @@ pub(crate) struct PoolClient {
     profile: ClientProfile,
     /// The pools to which it has returned a connection.
     pools: Vec<Weak<ConnectionPool>>,
+    /// Whether its connections stay pooled for other clients when it leaves.
+    is_sharing: bool,
 }
 
 impl PoolClient {
@@ -101,17 +103,18 @@ impl PoolClient {
             is_balanced: false,
             needs_own_connection: false,
         };
-        PoolClient { profile, pools: Vec::new() }
+        PoolClient { profile, pools: Vec::new(), is_sharing: false }
     }
 
     pub(crate) fn for_proxy() -> Self {
-        let profile = ClientProfile {
-            id: *PROXY_CLIENT,
-            is_new: false,
-            is_balanced: true,
-            needs_own_connection: false,
-        };
-        PoolClient { profile, pools: Vec::new() }
+        Self::sharing(*PROXY_CLIENT)
+    }
+
+    /// A client that takes the connections of others from its first request on, and whose connections outlive it. The streams of an
+    /// HTTP/2 connection have the same `id`.
+    pub(crate) fn sharing(id: ClientId) -> Self {
+        let profile = ClientProfile { id, is_new: false, is_balanced: true, needs_own_connection: false };
+        PoolClient { profile, pools: Vec::new(), is_sharing: true }
     }
 
     /// Begins an exchange. If this returns no connection, the caller opens one.
@@ -137,7 +140,7 @@ impl PoolClient {
 
     /// Returns a connection after a complete exchange. `may_close` says that servers often close it after such an exchange.
     pub(crate) fn checkin(&mut self, lease: &PoolLease, stream: Stream, may_close: bool) {
-        if !self.pools.iter().any(|pool| pool.as_ptr() == Arc::as_ptr(&lease.pool)) {
+        if !self.is_sharing && !self.pools.iter().any(|pool| pool.as_ptr() == Arc::as_ptr(&lease.pool)) {
             self.pools.retain(|pool| pool.strong_count() > 0);
             self.pools.push(Arc::downgrade(&lease.pool));
             self.profile.is_new = false;
@@ -158,7 +161,7 @@ impl PoolClient {
 impl Drop for PoolClient {
     fn drop(&mut self) {
         // Closing a connection spawns a task, which panics outside a runtime.
-        if self.profile.id == *PROXY_CLIENT || tokio::runtime::Handle::try_current().is_err() {
+        if self.is_sharing || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
         for pool in self.pools.iter().filter_map(Weak::upgrade) {

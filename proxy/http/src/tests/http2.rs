@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::budget::{Purpose, Reservation, exhaust};
-use crate::read::HEAD_TIMEOUT;
+use crate::limits::HEAD_TIMEOUT;
 use crate::{PeerBucket, ProxyErrorKind, refuse};
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};

@@ -14,9 +14,12 @@ const MAX_PLAINTEXT_CALLERS: usize = 8;
 
 pub(super) fn cause_of(kind: ProxyErrorKind) -> ProxyErrorCause {
     match kind {
-        ProxyErrorKind::BadRequest | ProxyErrorKind::HeadTooLarge | ProxyErrorKind::HeadTimeout => {
-            ProxyErrorCause::BadRequest
-        }
+        ProxyErrorKind::BadRequest
+        | ProxyErrorKind::HeadTooLarge
+        | ProxyErrorKind::HeadTimeout
+        | ProxyErrorKind::BodyTooLarge
+        | ProxyErrorKind::BodyTimeout
+        | ProxyErrorKind::Misdirected => ProxyErrorCause::BadRequest,
         ProxyErrorKind::Denied => ProxyErrorCause::Denied,
         ProxyErrorKind::Unauthenticated => ProxyErrorCause::Unauthenticated,
         ProxyErrorKind::AuthorizationUnavailable => ProxyErrorCause::AuthorizationUnavailable,

@@ -25,7 +25,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         is_end_of_stream: bool,
     ) -> Option<SendStream<Bytes>> {
         let error = response.error();
-        let (mut response, grpc_status) = response.to_http2(self.is_grpc);
+        let (mut response, grpc_status) = response.to_http2(self.is_grpc, &self.client.limits);
         edit_response_header_map(response.status(), response.headers_mut(), self.plan.response_edits());
         report(
             &mut self.dispatch,

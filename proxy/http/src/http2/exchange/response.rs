@@ -8,9 +8,11 @@ use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::RequestEvent;
 use crate::filter::RequestFilter;
-use crate::http2::ClientPools;
+use crate::http2::ClientConnection;
 use crate::http2::body::{BodyError, BodyForwarder, grpc_status};
-use crate::plan::{edit_header_map, edit_response_header_map};
+use crate::idle::IdleTimer;
+use crate::plan::{edit_header_map, edit_response_header_map, hide_details};
+use crate::proxy_status::ProxyStatus;
 use crate::repair::carrier;
 use crate::selector::EndpointSelector;
 use crate::steps::{or_timeout, report};
@@ -33,6 +35,8 @@ pub(super) struct OpenResponse {
     body: BodyForwarder,
     send: SendStream<Bytes>,
     upstream: UpstreamRequest,
+    /// Runs while data waits for the window of a public client.
+    unread: IdleTimer,
 }
 
 /// How a response that is cut short ends, after the data that has arrived.
@@ -55,18 +59,27 @@ impl AsRef<[u8]> for LastData {
 
 impl OpenResponse {
     /// Cancels the stream to the application, and sends the rest of the response as the client reads it.
-    pub(super) async fn abort(self, abort: Abort, pools: &ClientPools, dispatch: &mut impl Dispatch) {
-        let OpenResponse { mut body, mut send, mut upstream } = self;
+    pub(super) async fn abort(
+        self,
+        abort: Abort,
+        client: &ClientConnection<'_>,
+        dispatch: &mut impl Dispatch,
+    ) {
+        let OpenResponse { mut body, mut send, mut upstream, .. } = self;
         upstream.send.send_reset(Reason::CANCEL);
         drop(upstream);
         let sending = &mut send;
         match abort {
             Abort::GrpcStatus(error) => {
-                body.end_with(error.to_grpc_trailers());
+                body.end_with(error.for_client(&client.limits).to_grpc_trailers());
                 // A client that does not read must not keep a request in flight after its timeout.
-                let limit = if error.kind == ProxyErrorKind::Timeout { RESET_DELAY } else { Duration::MAX };
+                let limit = if error.kind == ProxyErrorKind::Timeout {
+                    RESET_DELAY
+                } else {
+                    client.limits.body_timeout().unwrap_or(Duration::MAX)
+                };
                 let rest = poll_fn(move |cx| {
-                    pools.record_data_to_client();
+                    client.pools.record_data_to_client();
                     body.poll(sending, dispatch, cx)
                 });
                 match timeout(limit, rest).await {
@@ -102,6 +115,13 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         self.request_body.disable_replay();
         let (mut head, body) = response.into_parts();
         carrier::restore_response(&mut head);
+        if self.client.limits.edge.is_some()
+            && let Some(error) =
+                ProxyStatus::of_http2(&head.headers, head.status.as_u16(), grpc_status(&head.headers))
+        {
+            let edits = hide_details(error);
+            edit_header_map(&mut head.headers, &edits);
+        }
         if let Some(plan) = self.plan.0.take() {
             edit_response_header_map(head.status, &mut head.headers, &plan.response_edits);
         }
@@ -117,7 +137,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             body.hold_incomplete_messages(self.client.limits.peer);
         }
         let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
-        Some(OpenResponse { body, send, upstream })
+        Some(OpenResponse { body, send, upstream, unread: IdleTimer::default() })
     }
 
     /// Ready when the response is complete, and the request is too or cannot be.
@@ -126,10 +146,11 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         response: &mut OpenResponse,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ExchangeError>> {
-        let OpenResponse { body, send, upstream } = response;
+        let OpenResponse { body, send, upstream, unread } = response;
         self.check_revoked(upstream, cx)?;
         let response_error = |error| match error {
             BodyError::Receive(error) => ExchangeError::Upstream(error),
+            BodyError::Limit(error) => ExchangeError::Reply(error),
             BodyError::Send => ExchangeError::Cancelled(Reason::CANCEL),
             BodyError::OverBudget => ExchangeError::OverBudget,
         };
@@ -137,7 +158,12 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             body.is_sent() || body.poll(send, &self.dispatch, cx).map_err(response_error)?.is_ready();
         let progress = body.take_progress();
         if progress.has_sent {
+            unread.reset();
             self.client.pools.record_data_to_client();
+        }
+        if body.sendable() > 0 && unread.poll_expired(self.client.limits.body_timeout(), cx).is_ready() {
+            send.send_reset(Reason::CANCEL);
+            return Poll::Ready(Err(ExchangeError::Cancelled(Reason::CANCEL)));
         }
         if progress.has_received {
             upstream.permit.record_response();
@@ -160,7 +186,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         response: &mut OpenResponse,
         forwarded: Result<(), ExchangeError>,
     ) -> Option<Abort> {
-        let OpenResponse { body, send, upstream } = response;
+        let OpenResponse { body, send, upstream, .. } = response;
         self.record_grpc_status(body.grpc_status());
         if body.is_sent() {
             report(&mut self.dispatch, RequestEvent::ResponseEnd);

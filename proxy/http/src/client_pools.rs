@@ -13,10 +13,24 @@ use crate::pool::http2::{
 };
 use crate::selector::EndpointSelector;
 use futures::FutureExt;
+use http::Request;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
+
+/// What the pseudo-headers add to the size of a head at most, apart from their target and authority.
+const PSEUDO_HEADER_BYTES: usize = 256;
+
+/// About the memory of a head. Each header has an overhead of 32 bytes, as in SETTINGS_MAX_HEADER_LIST_SIZE.
+pub(crate) fn head_size(head: &Request<()>) -> usize {
+    let headers = head.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
+    let authority = head.uri().authority().map_or(0, |authority| authority.as_str().len());
+    PSEUDO_HEADER_BYTES
+        + authority
+        + headers.sum::<usize>()
+        + head.uri().path_and_query().map_or(0, |target| target.as_str().len())
+}
 
 /// The HTTP/2 pools of one client connection, one for each endpoint.
 pub struct ClientPools {
@@ -58,7 +72,7 @@ impl ClientPools {
         ClientPools { pings: Some(Arc::default()), ..Self::shared(limits) }
     }
 
-    /// For a request without a client connection, such as a mirror's.
+    /// For a public client, and for a request without a client connection, such as a mirror's.
     pub(crate) fn shared(limits: Limits) -> Self {
         ClientPools { limits, pings: None, pools: Mutex::default() }
     }

@@ -27,36 +27,36 @@ impl Wake for WakeState {
 }
 
 /// The waker of one part of a task. It wakes the task only between [`Self::register`] and [`Self::unregister`].
-pub(super) struct PartWaker {
+pub(crate) struct PartWaker {
     state: Arc<WakeState>,
     waker: Waker,
 }
 
 impl PartWaker {
     /// The waker of a part that needs its first poll.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let state = Arc::new(WakeState { is_woken: true.into(), ..WakeState::default() });
         PartWaker { waker: Arc::clone(&state).into(), state }
     }
 
     /// The context to poll the part with, if it was woken.
-    pub(super) fn take_wake(&self) -> Option<Context<'_>> {
+    pub(crate) fn take_wake(&self) -> Option<Context<'_>> {
         let is_woken = &self.state.is_woken;
         (is_woken.load(Ordering::Relaxed) && is_woken.swap(false, Ordering::AcqRel))
             .then(|| Context::from_waker(&self.waker))
     }
 
-    pub(super) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.waker.wake_by_ref();
     }
 
     /// Call this when the task's poll begins.
-    pub(super) fn unregister(&self) {
+    pub(crate) fn unregister(&self) {
         self.state.task.take();
     }
 
     /// Call this before the task returns `Pending`.
-    pub(super) fn register(&self, cx: &Context<'_>) {
+    pub(crate) fn register(&self, cx: &Context<'_>) {
         self.state.task.register(cx.waker());
         if self.state.is_woken.load(Ordering::Acquire) {
             self.state.task.wake();

@@ -3,7 +3,6 @@
 //! Servers such as Tomcat take many tiny frames for an attack, and end the connection. The method is TCP's avoidance of the
 //! silly window syndrome: wait for a useful window, but only for a short time.
 
-use super::body::BodyError;
 use crate::frame::MAX_PAYLOAD_BYTES;
 use bytes::Bytes;
 use h2::SendStream;
@@ -46,8 +45,12 @@ fn useful_length(queued: usize, capacity: usize) -> Option<usize> {
     Some(if has_tiny_remainder { length - MIN_FRAME_BYTES } else { length })
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the receiver reset the stream, or its connection ended")]
+pub(crate) struct StreamClosed;
+
 /// The state of one sending stream.
-pub(super) struct FrameSizer {
+pub(crate) struct FrameSizer {
     allowance: usize,
     /// Runs while the window is too small.
     delay: Option<Pin<Box<Sleep>>>,
@@ -56,12 +59,12 @@ pub(super) struct FrameSizer {
 }
 
 impl FrameSizer {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         FrameSizer { allowance: INITIAL_ALLOWANCE_BYTES, delay: None, delays: 0 }
     }
 
     /// How many of the queued bytes may be sent now.
-    pub(super) fn capacity(&mut self, send: &mut SendStream<Bytes>, queued: usize) -> usize {
+    pub(crate) fn capacity(&mut self, send: &mut SendStream<Bytes>, queued: usize) -> usize {
         if let Some(left) = std::mem::take(&mut self.allowance).checked_sub(queued.max(MIN_FRAME_COST)) {
             self.allowance = left;
             return queued;
@@ -87,12 +90,12 @@ impl FrameSizer {
     }
 
     /// Ready with the number of queued bytes that the caller must send next.
-    pub(super) fn poll_length(
+    pub(crate) fn poll_length(
         &mut self,
         send: &mut SendStream<Bytes>,
         queued: usize,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<usize, BodyError>> {
+    ) -> Poll<Result<usize, StreamClosed>> {
         loop {
             let capacity = self.capacity(send, queued);
             if let Some(length) = useful_length(queued, capacity) {
@@ -101,7 +104,7 @@ impl FrameSizer {
             if capacity > 0 && self.poll_delay(capacity, cx).is_ready() {
                 return Poll::Ready(Ok(capacity));
             }
-            ready!(send.poll_capacity(cx)).and_then(Result::ok).ok_or(BodyError::Send)?;
+            ready!(send.poll_capacity(cx)).and_then(Result::ok).ok_or(StreamClosed)?;
         }
     }
 }
