@@ -86,7 +86,7 @@ pub struct VirtualHost {
 }
 
 /// TLS from the ingress to a port of a Service, as a BackendTLSPolicy asks for it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackendTls {
     /// The policy's namespace/name.
@@ -104,7 +104,7 @@ pub struct BackendTls {
 }
 
 /// The roots that a backend's certificate must lead to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum BackendRoots {
     /// The public roots.
     System,

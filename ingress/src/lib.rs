@@ -5,6 +5,7 @@
 //! Invariant: no I/O, clock or randomness.
 
 pub mod config;
+pub mod forwarded;
 pub mod path;
 pub mod request;
 pub mod router;

@@ -1,5 +1,6 @@
 //! mTLS between proxies: TLS 1.3, one of the ALPN protocols below, one trust domain at a time.
 
+pub(crate) mod backend;
 pub(crate) mod client;
 pub(crate) mod client_hello;
 pub(crate) mod expected_peer;

@@ -6,8 +6,9 @@ use crate::locality::{LocalityState, TrialDraw};
 use crate::outcome::Outcome;
 use crate::pod::PodState;
 use crate::port_stats::{PortStats, Sample};
+use crate::retry::RetryBudget;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 pub(crate) type Shared<T> = Arc<Mutex<T>>;
 
@@ -26,6 +27,7 @@ pub struct PortHealth {
     pub(crate) pods: Mutex<BTreeMap<u64, Shared<PodState>>>,
     pub(crate) localities: Mutex<BTreeMap<LocalityId, Shared<LocalityState>>>,
     outage: Mutex<Option<Outage>>,
+    retry_budget: OnceLock<Arc<Mutex<RetryBudget>>>,
 }
 
 /// A time in which no pod accepts connections.
@@ -38,6 +40,11 @@ pub struct Outage {
 }
 
 impl PortHealth {
+    /// The retry budget of a port that has no routes or policy of its own, such as the backend of a Gateway.
+    pub fn retry_budget(&self) -> Arc<Mutex<RetryBudget>> {
+        Arc::clone(self.retry_budget.get_or_init(Arc::default))
+    }
+
     /// Locks the record of the current outage.
     pub fn outage(&self) -> MutexGuard<'_, Option<Outage>> {
         lock(&self.outage)

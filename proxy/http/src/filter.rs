@@ -49,6 +49,11 @@ pub trait RequestFields: RouteRequest {
 
     /// The name and the value of each header line, without pseudo-headers.
     fn fields(&self) -> Vec<(&[u8], &[u8])>;
+
+    /// Whether an absolute target or an `:authority` takes precedence over a `Host` header, which may name another host.
+    fn overrides_host_header(&self) -> bool {
+        false
+    }
 }
 
 /// What a filter reads and changes.

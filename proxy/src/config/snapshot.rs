@@ -22,6 +22,7 @@ use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpo
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
 use crate::session::pool::SessionPool;
+use crate::tls::backend::BackendTlsClient;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
 use arc_swap::ArcSwap;
 use cluster_groups::ClusterGroups;
@@ -135,6 +136,8 @@ pub(crate) struct OutboundPort {
     pub(crate) health: Arc<PortHealth>,
     /// Set for a local Service with `sessionAffinity: ClientIP`.
     pub(crate) client_affinity: Option<Box<ClientAffinity>>,
+    /// At an ingress: the port's BackendTLSPolicy.
+    pub(crate) backend_tls: Option<Arc<BackendTlsClient>>,
     /// Whether this is a view of another port.
     is_view: bool,
     /// The routes and the TrafficPolicy.
@@ -157,6 +160,7 @@ impl OutboundPort {
             balancer,
             health: Arc::default(),
             client_affinity: None,
+            backend_tls: None,
             is_view: false,
             routing: None,
             cluster_groups: None,
@@ -171,6 +175,8 @@ impl OutboundPort {
         }
         Arc::new(OutboundPort {
             health: Arc::clone(&self.health),
+            request_protocol: self.request_protocol,
+            backend_tls: self.backend_tls.clone(),
             is_view: true,
             ..OutboundPort::new(self.protocol, choices)
         })

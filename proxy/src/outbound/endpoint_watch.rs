@@ -1,10 +1,12 @@
 //! Starts endpoint discovery for the destination of a client connection.
 
 use crate::config::remote_endpoints::DestinationWatch;
-use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::snapshot::{ConfigSnapshot, ImportPort};
 use crate::context::ProxyContext;
+use futures::future::BoxFuture;
 use sealane_core::model::service::SessionAffinity;
+use sealane_route::table::{Backend, Rule};
 use std::sync::Arc;
 
 /// Keeps the destination's endpoints watched while the result is held. With affinity it waits for the first lists, because
@@ -19,6 +21,30 @@ pub(super) async fn acquire(
         tracing::debug!(%destination, "a cluster has not listed its endpoints in time, so its gateway picks them");
     }
     Some(watch)
+}
+
+/// Starts or renews the watches of the imports that a Gateway's rule names. Returns the wait for the first lists of those with
+/// affinity, if there is one.
+pub(crate) fn renew_backends(
+    context: &ProxyContext,
+    snapshot: &ConfigSnapshot,
+    rule: &Rule<Backend>,
+) -> Option<BoxFuture<'static, ()>> {
+    let mut awaited = Vec::new();
+    for weighted in &rule.backends {
+        let Backend::Import { service, port, .. } = &weighted.backend else { continue };
+        let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
+        let watch = context.current.endpoint_watches.acquire(&destination);
+        awaited.extend(watch.filter(|watch| !watch.is_synced() && has_affinity(snapshot, &destination)));
+    }
+    if awaited.is_empty() {
+        return None;
+    }
+    Some(Box::pin(async move {
+        for watch in awaited {
+            watch.wait_synced().await;
+        }
+    }))
 }
 
 /// Watches the destination of an opaque connection, but only if its TrafficPolicy has affinity by the client's address.

@@ -12,14 +12,22 @@ mod dispatch;
 mod ejections;
 mod failure_summary;
 mod filters;
+mod gateway_rule;
 mod mirror;
 mod policy;
 mod reachability;
 mod recorder;
+mod route_decision;
 mod selector;
 pub(super) mod test_client;
+mod tls_upstream;
 pub(crate) mod transport;
 mod upstream;
+
+pub(crate) use dispatch::OutboundDispatch;
+pub(crate) use filters::TraceContextFilter;
+pub(crate) use gateway_rule::{BackendMetricsCache, GatewayRule};
+pub(crate) use upstream::relay_upgraded;
 
 use super::CONNECTION_LIMIT_MESSAGE;
 use super::call::{DelegatedCaller, client_hash};
@@ -31,7 +39,6 @@ use crate::identity::DelegatedCertCache;
 use crate::telemetry::reject_reason::RejectReason;
 use crate::telemetry::requests::ServiceRequests;
 use crate::telemetry::session_metrics::GaugeGuard;
-use dispatch::OutboundDispatch;
 use filters::outbound_filters;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
@@ -49,10 +56,11 @@ static REFUSALS: Semaphore = Semaphore::const_new(64);
 
 /// What the requests of one client connection share.
 #[derive(Clone)]
-struct HttpClient<'a> {
+pub(crate) struct HttpClient<'a> {
     context: &'a Arc<ProxyContext>,
     from: SocketAddr,
-    destination: &'a OutboundDestination,
+    /// What the client dialled. `None` at an ingress, where only a rule gives a request its backend.
+    destination: Option<&'a OutboundDestination>,
     service: ServiceKey,
     metrics: Arc<ServiceRequests>,
     delegated: Option<Arc<DelegatedClient>>,
@@ -60,7 +68,23 @@ struct HttpClient<'a> {
     test: Option<Arc<TestCallObserver>>,
 }
 
-impl HttpClient<'_> {
+impl<'a> HttpClient<'a> {
+    /// A client for which the proxy uses its own identity.
+    pub(crate) fn new(
+        context: &'a Arc<ProxyContext>,
+        from: SocketAddr,
+        destination: Option<&'a OutboundDestination>,
+        service: ServiceKey,
+    ) -> Self {
+        let metrics = context.metrics.requests.edges.service(ConnectionSide::Calling, &service);
+        HttpClient { context, from, destination, service, metrics, delegated: None, test: None }
+    }
+
+    /// Whether the client is outside the proxy's pod. It then shares the proxy with others, and can reconnect to another replica.
+    fn is_remote(&self) -> bool {
+        self.delegated.is_some() || self.destination.is_none()
+    }
+
     fn caller(&self) -> Option<&DelegatedCaller> {
         self.delegated.as_ref().map(|delegated| &delegated.caller)
     }
@@ -71,8 +95,8 @@ impl HttpClient<'_> {
     }
 
     /// The proxy's limits, with this client's share of the buffer budget.
-    fn limits(&self) -> Limits {
-        Limits { peer: self.caller().map(|_| PeerBucket::of(self.from.ip())), ..self.context.http_limits }
+    pub(crate) fn limits(&self) -> Limits {
+        Limits { peer: self.is_remote().then(|| PeerBucket::of(self.from.ip())), ..self.context.http_limits }
     }
 }
 
@@ -116,27 +140,19 @@ pub(crate) async fn serve(
             super::endpoint_watch::acquire(context, destination).await
         }
     };
-    let client = HttpClient {
-        context,
-        from,
-        destination,
-        metrics: requests.edges.service(ConnectionSide::Calling, &service),
-        service,
-        delegated,
-        test: None,
-    };
+    let client = HttpClient { delegated, ..HttpClient::new(context, from, Some(destination), service) };
     let dispatch = || OutboundDispatch::new(&client).unless_reassigned();
     let limits = client.limits();
     match protocol {
         ClientProtocol::Opaque if first_bytes.is_empty() => stream.end_on_drop(),
         ClientProtocol::Opaque => return Some(first_bytes),
-        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, limits, outbound_filters, dispatch)
-            .await
-        {
-            ConnectionEnd::Close => stream.end_on_drop(),
-            ConnectionEnd::Reset => {}
-            ConnectionEnd::Upgrade(upstream) => Box::pin(upstream::relay_upgraded(stream, upstream)).await,
-        },
+        ClientProtocol::Http1 => {
+            match http1::serve(stream, first_bytes, limits, outbound_filters, dispatch).await {
+                ConnectionEnd::Close => stream.end_on_drop(),
+                ConnectionEnd::Reset => {}
+                ConnectionEnd::Upgrade(upstream) => Box::pin(relay_upgraded(stream, upstream)).await,
+            }
+        }
         ClientProtocol::Http2 => {
             // HTTP/2 marks the end of each response itself, and a reset could destroy a GOAWAY frame.
             stream.end_on_drop();

@@ -4,17 +4,25 @@ use super::pool::PoolKey;
 use sealane_http::ConnectionPool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+/// Only requests with the same key share a connection.
+#[derive(Debug, PartialEq)]
+pub(crate) struct RequestPoolKey {
+    pub(crate) caller: PoolKey,
+    /// The fingerprint of the BackendTLSPolicy, if there is one.
+    pub(crate) backend_tls: Option<u64>,
+}
+
 /// One endpoint of the request load balancer.
 #[derive(Debug, Default)]
 pub(crate) struct RequestEndpoint {
     /// The connection pool for each caller and number of slots.
-    pools: Mutex<Vec<(PoolKey, u16, Weak<ConnectionPool>)>>,
+    pools: Mutex<Vec<(RequestPoolKey, u16, Weak<ConnectionPool>)>>,
 }
 
 impl RequestEndpoint {
     /// The connection pool of a caller. When the number of slots changes, a pod behind the gateway may be terminating. A new
     /// pool then makes new connections, which that pod's sidecar refuses.
-    pub(crate) fn pool(&self, key: PoolKey, slots: u16) -> Arc<ConnectionPool> {
+    pub(crate) fn pool(&self, key: RequestPoolKey, slots: u16) -> Arc<ConnectionPool> {
         // Ignore poisoning: no update under this lock can be left half done.
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let mut matching = pools.iter().filter(|(other, of, _)| *other == key && *of == slots);

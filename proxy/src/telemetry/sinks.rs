@@ -1,7 +1,7 @@
 //! What gets single requests: the access log, taps and traces.
 //!
 //! Invariants: while none is on, a request costs three atomic loads here. No sink makes a request wait: a full queue drops. A sink
-//! gets the method and the path, and no query, other header or body.
+//! gets the method and the path, at an ingress also the host name and the client's address, and no query, other header or body.
 
 mod access_log;
 pub(crate) mod otlp;
@@ -26,6 +26,7 @@ use sealane_http::HeaderEdit;
 use sealane_proto::agent::v1::{ProxyWelcome, Telemetry};
 use sealane_proto::summary::v1::{Tap, TapEvents};
 use sealane_route::matches::RouteRequest;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
@@ -55,6 +56,16 @@ pub(crate) struct RequestDetail {
     pub(crate) port: u16,
     /// The id or the address of the pod that the calling proxy picked last; empty if a gateway picks the pod.
     pub(crate) endpoint: String,
+    pub(crate) ingress: Option<IngressDetail>,
+}
+
+/// What an ingress knows of an outside request. None of it becomes a metric's label.
+#[derive(Debug, Clone)]
+pub(crate) struct IngressDetail {
+    pub(crate) client: IpAddr,
+    pub(crate) scheme: &'static str,
+    /// The normalized host name; empty if the request has no valid one.
+    pub(crate) host: String,
 }
 
 /// An attempt that was followed by another.
@@ -84,12 +95,23 @@ impl RequestDetail {
             audit: String::new(),
             port: 0,
             endpoint: String::new(),
+            ingress: None,
         }
     }
 
     /// The method and the path of a request, as sinks get them.
     pub(crate) fn of(request: &impl RouteRequest) -> Self {
         RequestDetail::new(request.method(), request.path(), None)
+    }
+
+    /// The address of an ingress's client, or else empty.
+    fn client(&self) -> String {
+        self.ingress.as_ref().map(|ingress| ingress.client.to_string()).unwrap_or_default()
+    }
+
+    /// The host name of a request to an ingress, or else empty.
+    fn host(&self) -> &str {
+        self.ingress.as_ref().map_or("", |ingress| &ingress.host)
     }
 
     /// Whether both have the same method and path.

@@ -105,6 +105,10 @@ impl RequestFields for RequestView<'_> {
         self.parts().version.trim_ascii()
     }
 
+    fn overrides_host_header(&self) -> bool {
+        self.parts().authority.is_some()
+    }
+
     fn fields(&self) -> Vec<(&[u8], &[u8])> {
         let lines = head::lines(self.parts().headers).filter_map(head::split_header);
         lines.map(|(name, value)| (name, value.trim_ascii())).collect()

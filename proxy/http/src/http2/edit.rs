@@ -52,6 +52,10 @@ impl RequestFields for RequestView<'_> {
         b"HTTP/2"
     }
 
+    fn overrides_host_header(&self) -> bool {
+        self.0.headers().contains_key(HOST)
+    }
+
     fn fields(&self) -> Vec<(&[u8], &[u8])> {
         let sent = self.0.headers().iter().filter(|(name, _)| !carrier::is_request_carrier(name));
         sent.map(|(name, value)| (name.as_ref(), value.as_bytes())).collect()

@@ -13,7 +13,7 @@ use sealane_route::access::{Authorizer, AuthorizerProtocol, RequestPath};
 use std::net::SocketAddr;
 
 /// Counts the checks that a check is nested in. A client that sends it can only make its own request fail.
-const DEPTH_HEADER: &str = "sealane-authorizer-depth";
+pub(crate) const DEPTH_HEADER: &str = "sealane-authorizer-depth";
 const CHECK_METHOD: &str = "envoy.service.auth.v3.Authorization/Check";
 /// The scheme that the application sees.
 const SCHEME: &[u8] = b"http";

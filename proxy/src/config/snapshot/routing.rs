@@ -5,6 +5,7 @@ use crate::balance::circuit_breaker::CircuitBreaker;
 use sealane_balance::retry::RetryBudget;
 use sealane_core::model::service::SessionAffinity;
 use sealane_route::matcher::RouteMatcher;
+use sealane_route::policy::Affinity;
 use sealane_route::table::ActivePolicy;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,6 +36,22 @@ pub(crate) struct ServiceRouting {
 }
 
 impl PortRouting {
+    /// The routing of a Gateway's backend that has no TrafficPolicy. It holds only the retry budget.
+    pub(crate) fn without_policy(port: &OutboundPort) -> Arc<Self> {
+        let service = ServiceRouting {
+            policy: None,
+            local_backends: BTreeMap::new(),
+            retry_budget: port.health.retry_budget(),
+            circuit_breaker: None,
+        };
+        Arc::new(PortRouting { port: 0, matcher: None, service: Arc::new(service) })
+    }
+
+    /// The TrafficPolicy's affinity.
+    pub(crate) fn affinity(&self) -> Option<&Affinity> {
+        self.service.policy.as_ref()?.spec.affinity.as_ref()
+    }
+
     /// The TrafficPolicy, if its settings for requests apply to this port.
     pub(crate) fn request_policy(&self) -> Option<&ActivePolicy> {
         self.service.policy.as_ref().filter(|policy| policy.http_ports.contains(&self.port))
@@ -42,7 +59,6 @@ impl PortRouting {
 
     /// Whether the TrafficPolicy asks for affinity by the client's address.
     pub(crate) fn has_address_affinity(&self) -> bool {
-        let affinity = self.service.policy.as_ref().and_then(|policy| policy.spec.affinity.as_ref());
-        affinity.is_some_and(|affinity| affinity.client_address)
+        self.affinity().is_some_and(|affinity| affinity.client_address)
     }
 }

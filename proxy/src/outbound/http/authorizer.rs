@@ -15,7 +15,6 @@ use crate::context::ProxyContext;
 use crate::identity::{DelegatedCertCache, DelegatedCertError};
 use crate::outbound::call::DelegatedCaller;
 use crate::outbound::endpoint_watch;
-use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_http::ProxyError;
 use sealane_http::subrequest::Subrequest;
@@ -73,15 +72,9 @@ impl AuthorizerClient<'_> {
             Some(certs) => Box::pin(self.delegate(certs, &service, &backend.port, deadline)).await?,
             None => None,
         };
-        let metrics = context.metrics.requests.edges.service(ConnectionSide::Calling, &service);
         let client = HttpClient {
-            context,
-            from: self.application,
-            destination: &destination,
-            service,
-            metrics,
             delegated,
-            test: None,
+            ..HttpClient::new(context, self.application, Some(&destination), service)
         };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;

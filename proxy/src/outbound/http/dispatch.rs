@@ -4,18 +4,26 @@ use super::recorder::OutboundRecorder;
 use super::selector::ServiceSelector;
 use super::{HttpClient, deleted_service};
 use crate::config::snapshot::ConfigSnapshot;
+use crate::config::snapshot::destination::ResolvedDestination;
 use crate::outbound::inspection::Inspection;
+use crate::telemetry::sinks::RequestDetail;
 use futures::future::BoxFuture;
+use http::HeaderName;
+use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_http::{AttemptTracker, Dispatch, EndedAttempt, RequestEvent};
+use sealane_route::matches::RouteRequest;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The state of one request.
-pub(super) struct OutboundDispatch<'a> {
+pub(crate) struct OutboundDispatch<'a> {
     pub(super) client: &'a HttpClient<'a>,
     /// The configuration when the request began, until the route filter takes it. Without it, no route applies.
     pub(super) snapshot: Option<Arc<ConfigSnapshot>>,
     pub(super) selector: ServiceSelector<'a>,
     pub(super) recorder: OutboundRecorder,
+    /// The headers that are removed from what the client sent.
+    pub(crate) protected_headers: Cow<'static, [HeaderName]>,
     attempts: AttemptTracker,
     is_last_request: bool,
     /// Whether the destination is another Service than the client's. For a mirror, that is normal.
@@ -24,28 +32,48 @@ pub(super) struct OutboundDispatch<'a> {
 
 impl<'a> OutboundDispatch<'a> {
     /// Begins a request under the current configuration.
-    pub(super) fn new(client: &'a HttpClient<'a>) -> Self {
+    pub(crate) fn new(client: &'a HttpClient<'a>) -> Self {
+        let Some(destination) = client.destination else { return Self::with_destination(client, None) };
         let snapshot = client.context.current.load();
-        let (mut resolved, mut is_last_request) = (snapshot.resolve(client.destination), false);
+        let (mut resolved, mut is_last_request) = (snapshot.resolve(destination), false);
         if resolved.is_none()
-            && let Some(draining) = deleted_service::resolve(&snapshot, client.destination)
+            && let Some(draining) = deleted_service::resolve(&snapshot, destination)
         {
             (resolved, is_last_request) = (Some(draining.resolved), draining.is_last_request);
         }
         let is_http =
             resolved.as_ref().is_some_and(|resolved| Inspection::of(&resolved.port) == Inspection::Http);
         let is_reassigned = resolved.as_ref().is_some_and(|to| to.service != Some(&client.service))
-            && snapshot.service_port(client.destination).is_some();
+            && snapshot.service_port(destination).is_some();
+        let mut dispatch = Self::with_destination(client, resolved);
+        // The last request of a connection to a port that is no longer HTTP passes as it is.
+        dispatch.snapshot = is_http.then_some(snapshot);
+        (dispatch.is_last_request, dispatch.is_reassigned) = (is_last_request || !is_http, is_reassigned);
+        dispatch
+    }
+
+    #[inline]
+    fn with_destination(client: &'a HttpClient<'a>, resolved: Option<ResolvedDestination<'_>>) -> Self {
         OutboundDispatch {
             client,
-            is_reassigned,
+            snapshot: None,
             selector: ServiceSelector::new(client, resolved),
-            // The last request of a connection to a port that is no longer HTTP passes as it is.
-            snapshot: is_http.then_some(snapshot),
             recorder: OutboundRecorder::begin(),
+            protected_headers: Cow::default(),
             attempts: AttemptTracker::default(),
-            is_last_request: is_last_request || !is_http,
+            is_last_request: false,
+            is_reassigned: false,
         }
+    }
+
+    /// Shows the request to taps, the access log and tracing. Returns its detail if one of them is on.
+    pub(crate) fn begin_detail(&mut self, request: &impl RouteRequest) -> Option<&mut RequestDetail> {
+        self.recorder.detail = self.client.context.metrics.sinks.begin(ConnectionSide::Calling, request);
+        self.detail()
+    }
+
+    pub(crate) fn detail(&mut self) -> Option<&mut RequestDetail> {
+        self.recorder.detail.as_deref_mut()
     }
 
     /// Fails the request, and closes its connection, if the dialled cluster IP now belongs to another Service.
@@ -89,6 +117,10 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
         }
     }
 
+    fn protected_headers(&self) -> &[HeaderName] {
+        &self.protected_headers
+    }
+
     fn allows_repeat(&self) -> bool {
         self.selector.policy.as_ref().is_none_or(|policy| !policy.disables_retries())
     }
@@ -98,16 +130,14 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
     }
 
     fn closes_connection(&self) -> bool {
-        // The client of a draining gateway reconnects to another gateway.
-        self.is_last_request || self.client.delegated.is_some() && self.client.context.drain.draining()
+        self.is_last_request || self.client.is_remote() && self.client.context.drain.draining()
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
-        self.client.context.memory_budget.track_until_revoked(
-            self.client.service.to_string().into(),
-            true,
-            flow,
-        )
+        let HttpClient { context, destination, service, from, .. } = self.client;
+        // The clients of an ingress have separate shares, so that one cannot use up the budget of all.
+        let owner = if destination.is_some() { service.to_string() } else { from.ip().to_string() };
+        context.memory_budget.track_until_revoked(owner.into(), true, flow)
     }
 }
 

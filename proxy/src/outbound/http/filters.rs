@@ -8,7 +8,7 @@ use super::dispatch::OutboundDispatch;
 use route::RouteFilter;
 use sealane_http::{FilterList, RequestFilter};
 use telemetry::TelemetryFilter;
-use trace_context::TraceContextFilter;
+pub(crate) use trace_context::TraceContextFilter;
 
 pub(super) fn outbound_filters() -> impl for<'a> RequestFilter<OutboundDispatch<'a>> {
     FilterList::of(TelemetryFilter).then(RouteFilter).then(TraceContextFilter)

@@ -4,7 +4,6 @@ use super::HttpClient;
 use super::dispatch::OutboundDispatch;
 use super::selector::RequestBackend;
 use crate::telemetry::requests::MirrorResult;
-use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_http::{MirrorSender, forward_mirror, mirror_channel};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -24,21 +23,10 @@ pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBacke
     };
     let (sender, receiver) = mirror_channel(&client.limits());
     let (context, destination, delegated) =
-        (Arc::clone(context), destination.clone(), client.delegated.clone());
+        (Arc::clone(context), destination.cloned(), client.delegated.clone());
     tokio::spawn(async move {
-        let (service, metrics) = (
-            backend.service.clone(),
-            context.metrics.requests.edges.service(ConnectionSide::Calling, &backend.service),
-        );
-        let client = HttpClient {
-            context: &context,
-            from,
-            destination: &destination,
-            service,
-            metrics,
-            delegated,
-            test: None,
-        };
+        let client = HttpClient::new(&context, from, destination.as_ref(), backend.service.clone());
+        let client = HttpClient { delegated, ..client };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;
         dispatch.recorder.is_mirror = true;

@@ -57,6 +57,11 @@ pub(super) struct RequestPolicy {
 }
 
 impl RequestPolicy {
+    /// Whether a rule has timeouts or retries.
+    pub(super) fn is_needed_by(rule: &Rule<Backend>) -> bool {
+        rule.retry.is_some() || rule.timeouts.request.is_some() || rule.timeouts.backend_request.is_some()
+    }
+
     /// `None` if neither the rule nor a TrafficPolicy sets anything.
     pub(super) fn new(routing: &Arc<PortRouting>, rule: Option<&Rule<Backend>>) -> Option<Box<Self>> {
         let non_zero = |duration: &Option<RouteDuration>| duration.as_ref().and_then(RouteDuration::non_zero);

@@ -24,7 +24,7 @@ impl HttpClient<'_> {
     /// The dialled port and the distinct backends that can get its requests; `None` if there are none, or too many.
     fn backends(&self) -> Option<(Arc<OutboundPort>, Vec<RequestBackend>)> {
         let snapshot = self.context.current.load();
-        let dialled = snapshot.resolve(self.destination)?;
+        let dialled = snapshot.resolve(self.destination?)?;
         let port = Arc::clone(&dialled.port);
         let Some((routing, matcher)) = port.routing.as_ref().and_then(|to| Some((to, to.matcher.as_ref()?)))
         else {
@@ -67,12 +67,12 @@ impl HttpClient<'_> {
         *outage = Some(Outage { began_ms: now, last_client_ms: now });
         tracing::warn!(service = %self.service, "no endpoint accepts HTTP/2 connections, so those of gRPC clients are closed; `sealane status` names the cause");
         let HttpClient { context, from, destination, service, metrics, delegated, test } = self.clone();
-        let (context, destination, health) = (Arc::clone(context), destination.clone(), Arc::clone(health));
+        let (context, destination, health) = (Arc::clone(context), destination.cloned(), Arc::clone(health));
         tokio::spawn(async move {
             let client = HttpClient {
                 context: &context,
                 from,
-                destination: &destination,
+                destination: destination.as_ref(),
                 service,
                 metrics,
                 delegated,

@@ -118,7 +118,7 @@ impl OutboundRecorder {
                 self.on_error(client, selector, error);
             }
             RequestEvent::Failed(AttemptFailure::Unresponsive) => {
-                self.on_unresponsive(client, selector.choice_of(self.target));
+                self.on_unresponsive(client, selector);
             }
             RequestEvent::LocalResponse { error: Some(error), .. } => self.on_error(client, selector, error),
             _ => {}
@@ -138,7 +138,7 @@ impl OutboundRecorder {
             && !self.is_counted
             && let Some(attempt) = self.pod_attempt(selector, sample)
         {
-            client.metrics.record_retried(&attempt);
+            selector.metrics().record_retried(&attempt);
         }
     }
 
@@ -193,7 +193,7 @@ impl OutboundRecorder {
 
     /// Records the error with which the proxy ends the request.
     fn on_error(&mut self, client: &HttpClient<'_>, selector: &ServiceSelector<'_>, error: &ProxyError) {
-        let edge = client.metrics.edge(self.labels(client, selector));
+        let edge = selector.metrics().edge(self.labels(client, selector));
         let rule = self
             .rule
             .as_ref()
@@ -206,11 +206,12 @@ impl OutboundRecorder {
         }
     }
 
-    fn on_unresponsive(&mut self, client: &HttpClient<'_>, choice: Option<&UpstreamChoice>) {
+    fn on_unresponsive(&mut self, client: &HttpClient<'_>, selector: &ServiceSelector<'_>) {
+        let choice = selector.choice_of(self.target);
         let why = "the application did not answer a client's HTTP/2 keepalive ping";
         let failure = ConnectFailure::new(CallFailureReason::Broken, why);
         let failure = choice.into_iter().fold(failure, |failure, choice| failure.in_cluster(&choice.cluster));
-        client.context.connections.failed(TrafficDirection::Outbound, &client.service, failure);
+        client.context.connections.failed(TrafficDirection::Outbound, &selector.metrics().service, failure);
         if let Some(detail) = &mut self.detail {
             why.clone_into(&mut detail.reason);
         }
@@ -223,7 +224,7 @@ impl OutboundRecorder {
         let Some(cause) = wait.or(self.is_redirect_loop.then_some(ProxyErrorCause::RedirectLoop)) else {
             return;
         };
-        let edge = client.metrics.edge(self.labels(client, selector));
+        let edge = selector.metrics().edge(self.labels(client, selector));
         let object = policy.and_then(|policy| policy.policy_of(cause)).or_else(|| {
             self.rule
                 .as_ref()
@@ -247,7 +248,7 @@ impl OutboundRecorder {
         let sample = self.sample(last);
         if sinks.counts_requests() {
             let labels = self.labels(client, selector);
-            client.metrics.record(&mut None, || labels, &sample, self.pod_attempt(selector, sample));
+            selector.metrics().record(&mut None, || labels, &sample, self.pod_attempt(selector, sample));
             self.record_cause(client, selector, self.time_to_head.unwrap_or(sample.duration));
         }
         if let Some(mut detail) = self.detail.take() {
@@ -259,9 +260,11 @@ impl OutboundRecorder {
             {
                 detail.reason = format!("the response broke after its status {}", last.status);
             }
-            detail.port = client.destination.port();
+            if let Some(destination) = client.destination {
+                detail.port = destination.port();
+            }
             detail.endpoint = choice.and_then(endpoint).unwrap_or_default();
-            let (edge, address) = (client.metrics.edge(labels), address(choice));
+            let (edge, address) = (selector.metrics().edge(labels), address(choice));
             sinks.end(CompletedRequest { detail: *detail, edge, address, status, duration });
         }
     }

@@ -4,15 +4,17 @@ use super::HttpClient;
 use super::affinity::RequestAffinity;
 use super::attempt::ObservedAttempt;
 use super::policy::RequestPolicy;
+use super::tls_upstream;
 use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
 use crate::config::snapshot::request_balancer::RequestTarget;
 use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
-use crate::outbound::call::{client_draw, pool_key};
+use crate::outbound::call::{client_draw, client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
+use crate::session::request_endpoint::RequestPoolKey;
 use crate::telemetry::metrics::TrafficDirection;
-use crate::telemetry::requests::RetryResult;
+use crate::telemetry::requests::{RetryResult, ServiceRequests};
 use sealane_balance::hash::stable_hash;
 use sealane_balance::outcome::Outcome;
 use sealane_balance::retry::RetryLimits;
@@ -22,7 +24,7 @@ use sealane_core::name::ServiceKey;
 use sealane_http::http2::IsolationPermit;
 use sealane_http::{
     AttemptFailure, ConnectFuture, ConnectionPool, EndpointPin, EndpointSelector, HeaderEdit, ProxyError,
-    ProxyErrorKind, RequestEvent, RetryCause,
+    ProxyErrorKind, RequestEvent, RetryCause, UpstreamProtocol,
 };
 use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -41,30 +43,42 @@ pub(super) struct RequestBackend {
     pub(super) affinity: SessionAffinity,
     /// The route's reference, if a retry may resolve it again, or a connection may be pinned to it.
     pub(super) reference: Option<Box<Backend>>,
+    pub(super) protocol: UpstreamProtocol,
 }
 
 impl RequestBackend {
     pub(super) fn new(resolved: ResolvedDestination<'_>) -> Option<Self> {
         let ResolvedDestination { service, port, affinity } = resolved;
-        Some(RequestBackend { service: service?.clone(), port, affinity, reference: None })
+        Some(RequestBackend {
+            service: service?.clone(),
+            port,
+            affinity,
+            reference: None,
+            protocol: UpstreamProtocol::AsClient,
+        })
     }
 }
 
 /// A picked endpoint.
-pub(super) struct PickedEndpoint {
+pub(crate) struct PickedEndpoint {
     port: Arc<OutboundPort>,
     /// The index of the target in the port's balancer.
     target: usize,
 }
 
 /// Balances the attempts of one request over a service's endpoints.
-pub(super) struct ServiceSelector<'a> {
+pub(crate) struct ServiceSelector<'a> {
     client: &'a HttpClient<'a>,
     /// The candidates; `None` if the destination is gone.
     port: Option<Arc<OutboundPort>>,
     /// The backend's service, if a route chose one.
     pub(super) backend: Option<ServiceKey>,
     backend_reference: Option<Box<Backend>>,
+    /// At an ingress: the backend's metrics, which count the request.
+    pub(super) backend_metrics: Option<Arc<ServiceRequests>>,
+    protocol: UpstreamProtocol,
+    /// The address for affinity. Behind a trusted proxy, it is not the connection's.
+    pub(super) client_address: IpAddr,
     pub(super) policy: Option<Box<RequestPolicy>>,
     affinity: RequestAffinity,
     /// The hash of the client's connection, if upstream connections may be pinned to it.
@@ -98,6 +112,9 @@ impl<'a> ServiceSelector<'a> {
             port: resolved.map(|resolved| resolved.port),
             backend: None,
             backend_reference: None,
+            backend_metrics: None,
+            protocol: UpstreamProtocol::AsClient,
+            client_address: client.from.ip(),
             policy: None,
             pinning_hash: None,
             affinity: RequestAffinity { hash: has_affinity.then(|| client.address_hash()), session: None },
@@ -116,6 +133,15 @@ impl<'a> ServiceSelector<'a> {
     /// The service that gets the request.
     pub(super) fn service(&self) -> &ServiceKey {
         self.backend.as_ref().unwrap_or(&self.client.service)
+    }
+
+    /// The metrics that count the request.
+    pub(super) fn metrics(&self) -> &ServiceRequests {
+        self.backend_metrics.as_ref().unwrap_or(&self.client.metrics)
+    }
+
+    fn address_hash(&self) -> u64 {
+        client_hash(self.client_address, self.client.caller())
     }
 
     /// The routes and the TrafficPolicy of the port.
@@ -155,8 +181,9 @@ impl<'a> ServiceSelector<'a> {
 
     /// Sends the request to a route's backend, or else to the dialled service.
     pub(super) fn set_backend(&mut self, backend: Option<RequestBackend>, by_policy: RequestAffinity) {
-        if let Some(RequestBackend { service, port, affinity, reference }) = backend {
-            self.affinity.hash = (affinity == SessionAffinity::ClientIp).then(|| self.client.address_hash());
+        if let Some(RequestBackend { service, port, affinity, reference, protocol }) = backend {
+            self.protocol = protocol;
+            self.affinity.hash = (affinity == SessionAffinity::ClientIp).then(|| self.address_hash());
             self.fails_over &= port.fails_over_on_errors();
             (self.backend, self.port, self.backend_reference) = (Some(service), Some(port), reference);
         }
@@ -186,11 +213,19 @@ impl<'a> ServiceSelector<'a> {
     /// The backend's port in the current configuration; `None` if it is gone.
     fn current_port(&self) -> Option<Arc<OutboundPort>> {
         let snapshot = self.client.context.current.load();
-        let dialled = snapshot.resolve(self.client.destination)?.port;
+        let Some(destination) = self.client.destination else {
+            return Some(snapshot.resolve_backend(None, self.backend_reference.as_ref()?).ok()?.port);
+        };
+        let dialled = snapshot.resolve(destination)?.port;
         if self.backend.is_none() {
             return Some(dialled);
         }
-        Some(snapshot.resolve_backend(dialled.routing.as_ref()?, self.backend_reference.as_ref()?).ok()?.port)
+        Some(
+            snapshot
+                .resolve_backend(dialled.routing.as_deref()?, self.backend_reference.as_ref()?)
+                .ok()?
+                .port,
+        )
     }
 
     /// Prepares a route's retry, which gets the current endpoints and the full number of attempts again.
@@ -205,10 +240,8 @@ impl<'a> ServiceSelector<'a> {
 
     fn choose(&self, port: &OutboundPort) -> Option<(Attempt, usize)> {
         // A TrafficPolicy's affinity by a header or a cookie takes precedence over the Service's.
-        let by_address = self
-            .affinity
-            .hash
-            .filter(|hash| port.client_affinity.is_some() && *hash == self.client.address_hash());
+        let by_address =
+            self.affinity.hash.filter(|hash| port.client_affinity.is_some() && *hash == self.address_hash());
         let request = PickRequest {
             key: self.affinity.key(),
             session_pod: self.affinity.session_pod().or_else(|| port.affinity_pod(by_address?)),
@@ -247,6 +280,10 @@ impl<'a> ServiceSelector<'a> {
 impl EndpointSelector for ServiceSelector<'_> {
     type Endpoint = PickedEndpoint;
 
+    fn upstream_protocol(&self) -> UpstreamProtocol {
+        self.protocol
+    }
+
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
         self.policy.as_mut().map_or(Poll::Ready(Ok(())), |policy| policy.poll_ready(cx))
     }
@@ -260,7 +297,7 @@ impl EndpointSelector for ServiceSelector<'_> {
             return false;
         };
         if self.client.test.is_none() {
-            self.client.context.metrics.requests.record_retry(&self.client.service, result);
+            self.client.context.metrics.requests.record_retry(&self.metrics().service, result);
         }
         !matches!(result, RetryResult::OverBudget)
     }
@@ -271,7 +308,9 @@ impl EndpointSelector for ServiceSelector<'_> {
             self.restart();
         }
         let Some(port) = self.port.clone() else {
-            let details = format!("{} no longer exists", self.client.destination);
+            let gone =
+                self.client.destination.map_or_else(|| self.service().to_string(), ToString::to_string);
+            let details = format!("{gone} no longer exists");
             return Err(ProxyError::new(ProxyErrorKind::NotFound, &details));
         };
         let Some((attempt, at)) = self.choose(&port).filter(|_| self.attempts < MAX_ATTEMPTS) else {
@@ -285,12 +324,16 @@ impl EndpointSelector for ServiceSelector<'_> {
         }
         self.attempt = Some(ObservedAttempt::new(attempt));
         let target = &port.balancer().targets[at];
-        let pool = target.endpoint.pool(pool_key(self.client.context, self.client.caller()), target.slots);
+        let key = RequestPoolKey {
+            caller: pool_key(self.client.context, self.client.caller()),
+            backend_tls: port.backend_tls.as_ref().map(|tls| tls.fingerprint),
+        };
+        let pool = target.endpoint.pool(key, target.slots);
         Ok((pool, PickedEndpoint { port, target: at }))
     }
 
     fn connect(&self, PickedEndpoint { port, target }: &PickedEndpoint) -> ConnectFuture {
-        Box::pin(upstream::connect(ConnectRequest {
+        let request = ConnectRequest {
             context: Arc::clone(self.client.context),
             service: self.service().clone(),
             from: self.client.from,
@@ -300,7 +343,13 @@ impl EndpointSelector for ServiceSelector<'_> {
             reached: Arc::clone(self.reached.get_or_init(Arc::default)),
             delegated: self.client.delegated.clone(),
             test: self.client.test.clone(),
-        }))
+        };
+        match port.backend_tls.clone() {
+            Some(tls) => {
+                Box::pin(tls_upstream::connect(request, tls, self.protocol == UpstreamProtocol::Http2))
+            }
+            None => Box::pin(upstream::connect(request)),
+        }
     }
 
     fn isolation_permit(&self) -> Option<IsolationPermit> {

@@ -9,12 +9,11 @@ use crate::config::snapshot::OutboundPort;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::context::ProxyContext;
 use crate::outbound::test_observer::TestCallObserver;
-use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::{
     AttemptFailure, ClientProtocol, Dispatch, EndpointSelector, ProxyError, ProxyErrorKind, RequestEvent,
-    http1, http2, read_protocol,
+    UpstreamProtocol, http1, http2, read_protocol,
 };
 use sealane_route::matcher::RouteMatcher;
 use std::net::Ipv4Addr;
@@ -52,9 +51,9 @@ impl<'a> TestClient<'a> {
         delegated: Option<Arc<DelegatedClient>>,
         observer: Arc<TestCallObserver>,
     ) -> Self {
-        let metrics = context.metrics.requests.edges.service(ConnectionSide::Calling, &service);
         let (from, test) = ((Ipv4Addr::LOCALHOST, 0).into(), Some(observer));
-        let client = HttpClient { context, from, destination, service, metrics, delegated, test };
+        let client =
+            HttpClient { delegated, test, ..HttpClient::new(context, from, Some(destination), service) };
         TestClient { client, preset: None }
     }
 
@@ -66,7 +65,8 @@ impl<'a> TestClient<'a> {
         let mut dispatch = OutboundDispatch::new(&self.client);
         if let Some(PresetBackend { rule, service, port, affinity, policy_hash }) = &self.preset {
             let (service, port) = (service.clone(), Arc::clone(port));
-            let backend = RequestBackend { service, port, affinity: *affinity, reference: None };
+            let protocol = UpstreamProtocol::AsClient;
+            let backend = RequestBackend { service, port, affinity: *affinity, reference: None, protocol };
             (dispatch.snapshot, dispatch.recorder.rule) = (None, rule.clone());
             dispatch
                 .selector

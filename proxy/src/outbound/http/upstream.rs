@@ -205,7 +205,14 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
 }
 
 /// Relays a connection as opaque TCP after an upgrade.
-pub(super) async fn relay_upgraded(client: &mut impl ClientTransport, upstream: Box<dyn UpstreamStream>) {
+pub(crate) async fn relay_upgraded(client: &mut impl ClientTransport, mut upstream: Box<dyn UpstreamStream>) {
+    if !(&*upstream as &dyn Any).is::<HttpUpstream>() {
+        // A TLS stream wraps the connection, which still keeps its own record.
+        if copy_bidirectional(client, &mut upstream).await.is_ok() {
+            client.end_on_drop();
+        }
+        return;
+    }
     let Ok(mut this) = (upstream as Box<dyn Any + Send>).downcast::<HttpUpstream>() else { return };
     let Some(client) = client.as_socket() else {
         // The upstream counts its bytes, watches for revocation and records its own errors. Any other error is the client's.

@@ -46,6 +46,8 @@ pub(super) fn line(request: &CompletedRequest) -> String {
         "peer_workload": edge.peer_workload,
         "tls": edge.is_encrypted,
         "upstream": address,
+        "client": detail.client(),
+        "host": detail.host(),
         "method": detail.method,
         "path": detail.path,
         "status": status.http,

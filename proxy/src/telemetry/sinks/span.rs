@@ -98,9 +98,12 @@ fn write_span(
     let (CompletedRequest { detail, edge, .. }, RequestStatus { http, grpc, .. }) = (request, end.status);
     let is_client = edge.side == ConnectionSide::Calling;
     let meaning = SpanMeaning::of(detail, edge.side, end.status);
-    let (server, backend) =
-        (format!("{}.{}", edge.service.name, edge.service.namespace), edge.backend.to_string());
-    let url = is_client.then(|| format!("http://{server}:{}{}", detail.port, detail.path));
+    let (scheme, server) = match &detail.ingress {
+        Some(ingress) => (ingress.scheme, ingress.host.clone()),
+        None => ("http", format!("{}.{}", edge.service.name, edge.service.namespace)),
+    };
+    let (backend, client) = (edge.backend.to_string(), detail.client());
+    let url = is_client.then(|| format!("{scheme}://{server}:{}{}", detail.port, detail.path));
     let attributes = [
         ("http.request.method", text(meaning.http_method)),
         (
@@ -108,8 +111,9 @@ fn write_span(
             text(&detail.method).filter(|_| detail.method != meaning.http_method),
         ),
         ("url.full", url.as_deref().and_then(text)),
-        ("url.scheme", text("http")),
+        ("url.scheme", text(scheme)),
         ("url.path", text(&detail.path)),
+        ("client.address", text(&client)),
         ("server.address", text(&server)),
         ("server.port", Some(AttributeValue::IntValue(detail.port.into()))),
         ("http.response.status_code", (http > 0).then_some(AttributeValue::IntValue(http.into()))),

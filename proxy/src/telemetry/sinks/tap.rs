@@ -132,5 +132,7 @@ fn event(cluster: &str, request: &CompletedRequest) -> TapEvent {
         outcome: status.class().to_number(),
         endpoint: detail.endpoint.clone(),
         audit: truncate_text(&detail.audit),
+        client: detail.client(),
+        host: detail.host().to_owned(),
     }
 }

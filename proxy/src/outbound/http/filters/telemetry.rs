@@ -1,7 +1,6 @@
 //! The filter that shows a request to taps, the access log and tracing, if one of them is on.
 
 use crate::outbound::http::dispatch::OutboundDispatch;
-use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_http::{FilterAction, FilterContext, FilterStage, RequestFilter};
 use sealane_route::matches::RouteRequest;
 use std::task::{Context, Poll};
@@ -16,11 +15,9 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for TelemetryFilter {
         context: &mut FilterContext<'_, impl RouteRequest, OutboundDispatch<'a>>,
         _: &mut Context<'_>,
     ) -> Poll<FilterAction> {
-        if context.dispatch.client.test.is_some() {
-            return Poll::Ready(FilterAction::Continue);
+        if context.dispatch.client.test.is_none() {
+            context.dispatch.begin_detail(context.request);
         }
-        let sinks = &context.dispatch.client.context.metrics.sinks;
-        context.dispatch.recorder.detail = sinks.begin(ConnectionSide::Calling, context.request);
         Poll::Ready(FilterAction::Continue)
     }
 }

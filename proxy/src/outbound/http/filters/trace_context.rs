@@ -5,7 +5,7 @@ use sealane_http::{FilterAction, FilterContext, FilterStage, RequestFilter};
 use sealane_route::matches::RouteRequest;
 use std::task::{Context, Poll};
 
-pub(super) struct TraceContextFilter;
+pub(crate) struct TraceContextFilter;
 
 impl<'a> RequestFilter<OutboundDispatch<'a>> for TraceContextFilter {
     const STAGE: FilterStage = FilterStage::ProxyHeaders;

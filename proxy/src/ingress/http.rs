@@ -1,0 +1,118 @@
+//! Serves the HTTP requests of an outside client. From its rule on, a request takes the same path as one of a sidecar.
+
+mod filter;
+mod headers;
+
+use super::access::ClientAccess;
+use crate::context::ProxyContext;
+use crate::io::poll_on_wake::until;
+use crate::outbound::http::transport::ClientTransport;
+use crate::outbound::http::{
+    BackendMetricsCache, HttpClient, OutboundDispatch, TraceContextFilter, relay_upgraded,
+};
+use filter::IngressFilter;
+use sealane_http::http1::ConnectionEnd;
+use sealane_http::{EdgeLimits, FilterList, Limits, serve_edge};
+use sealane_ingress::forwarded::ClientOrigin;
+use sealane_ingress::settings::IngressSettings;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{sleep, timeout};
+
+/// How long idle connections stay open in a drain. A busy HTTP/1 client gets `Connection: close` in that time, so that its
+/// next request does not cross the close.
+const DRAIN_IDLE_DELAY: Duration = Duration::from_secs(1);
+/// How long the proxy tries to send TLS `close_notify`.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A client's connection to an HTTP or HTTPS listener.
+#[derive(Debug)]
+pub(crate) struct IngressClient {
+    /// The connection's peer, or the address in its PROXY header.
+    pub(crate) peer: SocketAddr,
+    /// The listener's port.
+    pub(crate) port: u16,
+    pub(crate) tls: Option<ClientTls>,
+}
+
+/// The result of a client's TLS handshake.
+#[derive(Debug)]
+pub(crate) struct ClientTls {
+    /// The name of the listener that the server name selected.
+    pub(crate) listener: String,
+    /// Whether ALPN selected HTTP/2.
+    pub(crate) is_http2: bool,
+}
+
+/// What the filters of one connection share.
+struct ConnectionState<'a> {
+    context: &'a ProxyContext,
+    client: IngressClient,
+    peer: ClientOrigin,
+    access: ClientAccess,
+    metrics: BackendMetricsCache,
+}
+
+fn edge_limits(settings: &IngressSettings, base: Limits) -> Limits {
+    let IngressSettings {
+        head_timeout_seconds,
+        body_timeout_seconds,
+        idle_timeout_seconds,
+        max_body_bytes,
+        ..
+    } = *settings;
+    Limits {
+        max_head_bytes: settings.max_head_bytes as usize,
+        max_streams: settings.max_streams,
+        edge: Some(EdgeLimits {
+            head_timeout_seconds,
+            body_timeout_seconds,
+            idle_timeout_seconds,
+            max_body_bytes,
+        }),
+        ..base
+    }
+}
+
+/// Serves a connection until it ends. It keeps its first limits, but each request uses the current routes and policies.
+pub(crate) async fn serve(
+    context: &Arc<ProxyContext>,
+    stream: &mut impl ClientTransport,
+    client: IngressClient,
+) {
+    // Make a close send a reset until the connection ends cleanly, so that a truncated response does not look complete.
+    stream.reset_on_drop();
+    let Some(ingress) = context.current.load().ingress.clone() else { return };
+    let caller = HttpClient::new(context, client.peer, None, ingress.service.clone());
+    let limits = edge_limits(&ingress.settings, caller.limits());
+    // A long connection must not keep old routes in memory.
+    drop(ingress);
+    let is_http2 = client.tls.as_ref().is_some_and(|tls| tls.is_http2);
+    let state = ConnectionState {
+        context,
+        peer: ClientOrigin::of_peer(client.peer.ip(), client.tls.is_some()),
+        access: ClientAccess::new(context, client.port),
+        metrics: BackendMetricsCache::default(),
+        client,
+    };
+    let shutdown = async {
+        context.drain.wait_draining().await;
+        sleep(DRAIN_IDLE_DELAY).await;
+    };
+    let filters = || FilterList::of(IngressFilter::new(&state)).then(TraceContextFilter);
+    match serve_edge(stream, is_http2, limits, shutdown, filters, || OutboundDispatch::new(&caller)).await {
+        ConnectionEnd::Close => {
+            stream.end_on_drop();
+            // The connection closes in any case, so errors and the timeout change nothing.
+            let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
+        }
+        ConnectionEnd::Reset => {}
+        ConnectionEnd::Upgrade(upstream) => {
+            // After a denial, dropping both streams resets them.
+            let _ =
+                Box::pin(until(relay_upgraded(stream, upstream), state.access.wait_upgrade_denied())).await;
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The request headers that a client cannot set. Routes, authorizers and backends all see the ingress's values instead.
+
+use crate::authz::ext_authz::request::DEPTH_HEADER;
+use http::HeaderName;
+use sealane_core::labels::IDENTITY_HEADER;
+use sealane_http::codec::is_same_name;
+use sealane_http::{HeaderEdit, RequestFields, RequestPlan};
+use sealane_ingress::forwarded::{ClientOrigin, FORWARDED_FOR, FORWARDED_PROTO, TRUSTED_PROXY_HEADERS};
+use sealane_ingress::request::NormalizedRequest;
+use sealane_route::matches::RouteRequest;
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+/// These are removed from the requests of trusted proxies too.
+const OWNED_HEADERS: [&str; 4] = [IDENTITY_HEADER, DEPTH_HEADER, FORWARDED_FOR, FORWARDED_PROTO];
+
+/// The headers that are removed from what a peer sent.
+pub(super) fn protected_headers(is_trusted_proxy: bool) -> &'static [HeaderName] {
+    static ALL: LazyLock<Vec<HeaderName>> = LazyLock::new(|| {
+        OWNED_HEADERS.into_iter().chain(TRUSTED_PROXY_HEADERS).map(HeaderName::from_static).collect()
+    });
+    if is_trusted_proxy { &ALL[..OWNED_HEADERS.len()] } else { &ALL[..] }
+}
+
+/// A request as a backend would get it from a rule without filters.
+pub(super) struct SanitizedRequest<'a, R> {
+    pub(super) normalized: NormalizedRequest<'a, R>,
+    pub(super) head: &'a dyn RequestFields,
+    pub(super) origin: &'a ClientOrigin,
+    pub(super) protected: &'static [HeaderName],
+}
+
+impl<R: RouteRequest> SanitizedRequest<'_, R> {
+    fn is_protected(&self, name: &[u8]) -> bool {
+        self.protected.iter().any(|protected| is_same_name(name, protected.as_ref()))
+    }
+
+    fn added_headers(&self) -> [(&'static str, &[u8]); 2] {
+        [
+            (FORWARDED_FOR, self.origin.forwarded_for.as_bytes()),
+            (FORWARDED_PROTO, self.origin.scheme().as_bytes()),
+        ]
+    }
+
+    /// Adds the edits that turn the client's request into this one, once its protected headers are removed.
+    pub(super) fn write_edits(&self, plan: &mut RequestPlan) {
+        plan.target = self.normalized.changed_target().map(<[u8]>::to_vec);
+        if self.head.overrides_host_header() {
+            plan.host =
+                self.normalized.header("host").map(|host| String::from_utf8_lossy(&host).into_owned());
+        }
+        plan.request_edits.extend(self.added_headers().map(|(name, value)| HeaderEdit::add(name, value)));
+    }
+}
+
+impl<R: RouteRequest> RouteRequest for SanitizedRequest<'_, R> {
+    fn method(&self) -> &[u8] {
+        self.normalized.method()
+    }
+
+    fn target(&self) -> &[u8] {
+        self.normalized.target()
+    }
+
+    fn path(&self) -> &[u8] {
+        self.normalized.path()
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        if !self.is_protected(name.as_bytes()) {
+            return self.normalized.header(name);
+        }
+        self.added_headers().into_iter().find(|(added, _)| *added == name).map(|(_, value)| value.into())
+    }
+}
+
+impl<R: RouteRequest> RequestFields for SanitizedRequest<'_, R> {
+    fn protocol(&self) -> &[u8] {
+        self.head.protocol()
+    }
+
+    fn fields(&self) -> Vec<(&[u8], &[u8])> {
+        let mut fields = self.head.fields();
+        fields.retain(|(name, _)| !self.is_protected(name));
+        fields.extend(self.added_headers().map(|(name, value)| (name.as_bytes(), value)));
+        fields
+    }
+}
