@@ -7,6 +7,7 @@ mod config_history;
 mod dns_server;
 mod foreign_meshes;
 mod import_addresses;
+mod ingress_translation;
 mod injection;
 mod lease_holder;
 mod legacy_gateway;
@@ -632,7 +633,11 @@ impl Agent {
             tasks.spawn(announced_pods::persist(index.clone(), path, changes, stop.clone()));
         }
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        platform.spawn_source(tasks, &self.state, sender)?;
+        let ingress = platform.ingress_options(self.args.ingress_namespaces.clone());
+        if let Some(options) = ingress.clone() {
+            self.spawn_ingress_translation(tasks, stop, index.clone(), options);
+        }
+        platform.spawn_source(tasks, &self.state, ingress, sender)?;
         tasks.spawn(source::run_catalog_builder(
             events,
             (index.clone(), platform.pod()),
@@ -646,6 +651,7 @@ impl Agent {
                 },
                 subscriptions: self.channels.subscriptions.clone(),
                 journal: self.channels.config_journal.clone(),
+                ingress: self.channels.ingress_versions.clone(),
             },
             stop.clone(),
         ));
@@ -755,6 +761,8 @@ impl Agent {
         let config = ConfigService {
             own: self.own.clone(),
             common: c.common.subscribe(),
+            ingress: c.ingress.subscribe(),
+            ingress_versions: c.ingress_versions.subscribe(),
             origins: c.cluster_watches.origins.subscribe(),
             drain: c.cluster_watches.drain.subscribe(),
             index,

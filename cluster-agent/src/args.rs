@@ -1,5 +1,6 @@
 //! Command-line arguments and their validated forms.
 
+mod ingress;
 mod telemetry;
 
 pub use telemetry::{AccessLogMode, TelemetryArgs};
@@ -7,6 +8,7 @@ pub use telemetry::{AccessLogMode, TelemetryArgs};
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use sealane_agent_identity::ca::ExternalCaDir;
 use sealane_agent_identity::enroll::ProjectedTokenConfig;
+use sealane_agent_ingress::inputs::IngressNamespaces;
 use sealane_agent_inject::InjectArgs;
 use sealane_agent_k8s::Kubernetes;
 use sealane_agent_model::catalog::{MetadataError, annotation_error, label_error};
@@ -176,6 +178,10 @@ pub struct RunArgs {
     /// Import services only into namespaces with these labels: `key=value` or `key`, separated by commas.
     #[arg(long, default_value = "")]
     pub interest_selector: NamespaceSelector,
+    /// Run the Gateways of Sealane's GatewayClass in these namespaces, separated by commas, or in all with `*`. The agent
+    /// reads Secrets and creates Deployments there. Only for Kubernetes: Gateways in manifests need no option.
+    #[arg(long, value_name = "NAMESPACES", value_parser = ingress::parse_namespaces)]
+    pub ingress_namespaces: Option<IngressNamespaces>,
     /// The default traffic policy, for services whose ServiceExport has no annotation sealane.dev/traffic: `local` prefers
     /// this cluster; `spread` balances evenly over all clusters; `zone` prefers the caller's zone.
     #[arg(long, default_value_t, value_parser = parse_traffic)]
@@ -322,6 +328,11 @@ impl RunArgs {
         let other = |why| Err(missing("--source kubernetes", why));
         if self.kubeconfig.is_some() {
             return other("--kubeconfig is only for that source");
+        }
+        if self.ingress_namespaces.is_some() {
+            return other(
+                "--ingress-namespaces is only for that source; Gateways in manifests need no option",
+            );
         }
         if !(self.service_labels.is_empty() && self.service_annotations.is_empty()) {
             return other("--service-label and --service-annotation are only for that source");

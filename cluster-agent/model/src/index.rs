@@ -10,6 +10,7 @@ mod endpoints;
 mod export;
 pub mod foreign;
 mod inbound_capture;
+mod ingress;
 mod injection;
 mod ip_owners;
 pub mod last_applied;
@@ -44,6 +45,7 @@ pub use export::{
     AllowedImporters, IMPORTERS_ANNOTATION, ServiceExport, ServiceExportObject, ServiceExportSpec,
 };
 pub use inbound_capture::{CaptureRequirement, INBOUND_CAPTURE_PORTS};
+pub use ingress::{IngressIndex, IngressSync, IngressVersions};
 pub use injection::PodInjectionState;
 pub use ip_owners::{WorkloadIdentity, WorkloadsByAddress};
 pub use lenient::LenientDeserialize;
@@ -81,6 +83,8 @@ use node_outage::OutageSnapshot;
 use policy::{AuthorizerPolicies, SystemNamespace};
 use port_mappings::{LinkChange, PortMappingIndex};
 use reverse_index::ServiceReverseIndex;
+use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
+use sealane_agent_ingress::objects::IngressObject;
 use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
 use sealane_route::object::ObjectKey;
@@ -154,6 +158,10 @@ pub enum IndexedObject {
     Policy(PolicyKey, IndexedPolicy),
     /// An indexed route or TrafficPolicy.
     Route(IndexedRoute),
+    /// An indexed route that does not concern the mesh. Its Gateways may be another controller's.
+    GatewayRoute(IndexedRoute),
+    /// An indexed object of a kind that only Gateways need.
+    Ingress(Arc<IngressObject>),
     /// An indexed ReferenceGrant with its key.
     Grant(GrantKey, ReferenceGrant),
     /// An indexed ForeignMesh with its key.
@@ -183,6 +191,8 @@ pub enum IndexedObjectKey {
     Policy(PolicyKey),
     /// The key of a route or a TrafficPolicy.
     Route(ObjectKey),
+    /// The key of an object that only Gateways need.
+    Ingress(IngressKind, ObjectName),
     /// The key of a ReferenceGrant.
     Grant(GrantKey),
     /// The key of a ForeignMesh.
@@ -205,6 +215,7 @@ impl IndexedObjectKey {
             | IndexedObjectKey::Node(_)
             | IndexedObjectKey::Route(_)
             | IndexedObjectKey::Grant(_)
+            | IndexedObjectKey::Ingress(..)
             | IndexedObjectKey::ForeignMesh(_)
             | IndexedObjectKey::ForeignService(_)
             | IndexedObjectKey::Policy(_) => None,
@@ -224,6 +235,7 @@ impl fmt::Display for IndexedObjectKey {
             IndexedObjectKey::Node(name) => write!(f, "Node {name}"),
             IndexedObjectKey::Policy(key) => write!(f, "AccessPolicy {key}"),
             IndexedObjectKey::Route(key) => key.fmt(f),
+            IndexedObjectKey::Ingress(kind, name) => write!(f, "{} {name}", kind.as_str()),
             IndexedObjectKey::Grant(key) => write!(f, "ReferenceGrant {}/{}", key.namespace, key.name),
             IndexedObjectKey::ForeignMesh(key) => write!(f, "ForeignMesh {key}"),
             IndexedObjectKey::ForeignService(key) => write!(f, "ForeignService {key}"),
@@ -244,7 +256,10 @@ impl IndexedObject {
             IndexedObject::Namespace(key, _) => IndexedObjectKey::Namespace(key.clone()),
             IndexedObject::Node(key, _) => IndexedObjectKey::Node(key.clone()),
             IndexedObject::Policy(key, _) => IndexedObjectKey::Policy(key.clone()),
-            IndexedObject::Route(route) => IndexedObjectKey::Route(route.object.meta.key.clone()),
+            IndexedObject::Ingress(object) => IndexedObjectKey::Ingress(object.kind, object.name.clone()),
+            IndexedObject::Route(route) | IndexedObject::GatewayRoute(route) => {
+                IndexedObjectKey::Route(route.object.meta.key.clone())
+            }
             IndexedObject::Grant(key, _) => IndexedObjectKey::Grant(key.clone()),
             IndexedObject::ForeignMesh(key, _) => IndexedObjectKey::ForeignMesh(key.clone()),
             IndexedObject::ForeignService(key, _) => IndexedObjectKey::ForeignService(key.clone()),
@@ -330,6 +345,8 @@ pub struct ClusterIndex {
     pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
     /// The cluster's routes, TrafficPolicies and ReferenceGrants.
     pub routing: RoutingObjects,
+    /// The cluster's Gateways, with their routes and certificates.
+    pub ingress: IngressIndex,
     /// The cluster's ForeignMeshes and ForeignServices.
     pub foreign: Arc<ForeignObjects>,
     /// Whether the node proxy is installed.
@@ -377,6 +394,10 @@ impl ClusterIndex {
             IndexChange::Remove(key) => self.remove(&key),
         };
         self.index_port_mappings(&key, LinkChange::Add);
+        let is_changed_service = matches!(key, IndexedObjectKey::Service(_)) && !affected.is_empty();
+        if is_changed_service || affected.namespaces || matches!(key, IndexedObjectKey::Grant(_)) {
+            self.ingress.invalidate();
+        }
         affected
     }
 
@@ -409,7 +430,18 @@ impl ClusterIndex {
             IndexedObject::Endpoints(key, value) => self.put_endpoints(&key, value.slices),
             IndexedObject::Pod(key, value) => self.put_pod(key, value),
             IndexedObject::Policy(key, value) => self.put_policy(key, value),
-            IndexedObject::Route(route) => self.set_route(&route.object.meta.key.clone(), Some(route)),
+            IndexedObject::Route(route) => {
+                self.ingress.set_route(&route.object.meta.key, Some(&route));
+                self.set_route(&route.object.meta.key.clone(), Some(route))
+            }
+            IndexedObject::GatewayRoute(route) => {
+                self.ingress.set_route(&route.object.meta.key, Some(&route));
+                self.set_route(&route.object.meta.key, None)
+            }
+            IndexedObject::Ingress(object) => {
+                self.ingress.set_object(object);
+                AffectedKeys::default()
+            }
             IndexedObject::Grant(key, grant) => {
                 self.routing.set_grant(&key, Some(grant));
                 AffectedKeys::default()
@@ -444,7 +476,14 @@ impl ClusterIndex {
             IndexedObjectKey::Slice(key) => self.remove_slice(key),
             IndexedObjectKey::Endpoints(key) => self.put_endpoints(key, Vec::new()),
             IndexedObjectKey::Policy(key) => self.remove_policy(key),
-            IndexedObjectKey::Route(key) => self.set_route(key, None),
+            IndexedObjectKey::Route(key) => {
+                self.ingress.set_route(key, None);
+                self.set_route(key, None)
+            }
+            IndexedObjectKey::Ingress(kind, name) => {
+                self.ingress.remove_object(*kind, name);
+                AffectedKeys::default()
+            }
             IndexedObjectKey::Grant(key) => {
                 self.routing.set_grant(key, None);
                 AffectedKeys::default()

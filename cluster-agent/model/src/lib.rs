@@ -15,6 +15,7 @@ pub mod gateway_ports;
 pub mod gateway_state;
 pub mod import_index;
 pub mod index;
+pub mod ingress;
 pub mod ip_allocator;
 mod label_syntax;
 pub mod lanes;

@@ -8,8 +8,8 @@ mod destination;
 mod pod_config;
 mod subscriptions;
 
-pub(crate) use destination::sidecar_routes;
 pub use destination::{Caller, authorizer_services, local_destination};
+pub(crate) use destination::{ingress_backend, sidecar_routes};
 pub use pod_config::mesh_config;
 pub use subscriptions::{LocalCallsDelta, LocalCallsState, MAX_SUBSCRIPTIONS};
 

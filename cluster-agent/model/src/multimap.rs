@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 
 /// A map from a key to a non-empty set. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct MultiMap<K: Ord, V: Ord>(OrdMap<K, OrdSet<V>>);
 
 impl<K: Ord, V: Ord> Default for MultiMap<K, V> {

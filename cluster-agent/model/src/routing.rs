@@ -63,7 +63,7 @@ pub(crate) fn import_target(service: &ServiceKey) -> Target {
     Target { kind: TargetKind::Import, service: service.clone() }
 }
 
-fn service_target(service: &ServiceKey) -> Target {
+pub(crate) fn service_target(service: &ServiceKey) -> Target {
     Target { kind: TargetKind::Service, service: service.clone() }
 }
 

@@ -32,6 +32,8 @@ enum RouteReceiver {
     /// A sidecar. One without a pod has an empty name.
     Sidecar(PodKey),
     Gateway,
+    /// An ingress, with the imports that its routes name. It gets their TrafficPolicies, but not their routes.
+    Ingress(BTreeSet<ServiceKey>),
 }
 
 /// What one proxy has received, with its routes and rate limits.
@@ -62,6 +64,7 @@ impl SentRoutes {
     pub fn new(role: ProxyConfigRole, namespace: Option<Namespace>, hello: &Hello) -> Self {
         let has_gateway_ports = role == ProxyConfigRole::Gateway && has_feature(hello, FEATURE_GATEWAY_PORTS);
         let receiver = match (&role, namespace) {
+            (ProxyConfigRole::Ingress { .. }, _) => RouteReceiver::Ingress(BTreeSet::new()),
             _ if !has_feature(hello, FEATURE_ROUTES) => RouteReceiver::Unsupported,
             _ if has_gateway_ports => RouteReceiver::Gateway,
             (ProxyConfigRole::Sidecar(Some(pod)), _) => RouteReceiver::Sidecar(pod.clone()),
@@ -102,6 +105,20 @@ impl SentRoutes {
         !self.changed_authorizers.is_empty()
     }
 
+    /// Sets the imports that the routes of an ingress name, for the next delta.
+    pub fn set_ingress_imports(&mut self, imports: BTreeSet<ServiceKey>) {
+        self.receiver = RouteReceiver::Ingress(imports);
+    }
+
+    /// The configuration without the imports that an ingress does not need.
+    fn select_imports(&self, all: &Arc<SharedProxyConfig>) -> Arc<SharedProxyConfig> {
+        let RouteReceiver::Ingress(backends) = &self.receiver else { return all.clone() };
+        let import = |service: &ServiceKey| Some((service.clone(), all.outbound.get(service)?.clone()));
+        let mut selected = SharedProxyConfig::clone(all);
+        selected.outbound = backends.union(&self.authorizer_imports).filter_map(import).collect();
+        Arc::new(selected)
+    }
+
     /// Returns the upserts and deletes that bring the proxy up to date.
     pub fn next_delta(
         &mut self,
@@ -109,6 +126,7 @@ impl SentRoutes {
         own: &LocalCluster,
         now: &Arc<SharedProxyConfig>,
     ) -> (Vec<wire::ProxyItem>, Vec<wire::ProxyItemKey>) {
+        let now = &self.select_imports(now);
         let before = std::mem::replace(&mut self.common, now.clone());
         let (upserts, mut deletes) = self.config.next_delta(&self.role, now);
         let mut upserts: BTreeMap<_, _> = upserts.into_iter().map(|item| (item.key(), item)).collect();
@@ -195,6 +213,7 @@ impl SentRoutes {
         match &self.receiver {
             RouteReceiver::Unsupported => None,
             RouteReceiver::Gateway => routes.gateway_message(parent),
+            RouteReceiver::Ingress(_) => routes.policy_message(parent),
             RouteReceiver::Sidecar(pod) => {
                 sidecar_routes(routes, index, own, &Caller::of_sidecar(index, own, pod), parent)
             }

@@ -7,6 +7,7 @@
 
 mod cache;
 mod foreign;
+mod ingress;
 mod kind;
 mod list_watch;
 mod partial_object;
@@ -19,10 +20,11 @@ pub use route_lookup::{RouteLookup, look_up_route};
 use crate::SourceEvent;
 use cache::KubernetesSourceState;
 use futures::stream::{BoxStream, StreamExt, select_all};
-use kind::WatchedKind;
+use kind::Collection;
 use kube::Client;
 use list_watch::{ListWatchEvent, follow};
 use routing::{SlimReferenceGrant, SlimRoute};
+use sealane_agent_ingress::inputs::IngressOptions;
 use tokio::sync::{mpsc, watch};
 
 /// The maximum number of watch events applied in one batch. Lists have thousands of objects, and each batch locks the index
@@ -32,9 +34,21 @@ const MAX_EVENTS_PER_BATCH: usize = 512;
 /// Watches the cluster until the receiver is dropped.
 ///
 /// Relists everything whenever `restored` changes.
-pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::Sender<SourceEvent>) {
-    let mut watch_events = select_all(streams(&client, &restored)).ready_chunks(MAX_EVENTS_PER_BATCH);
-    let mut core = KubernetesSourceState::default();
+pub async fn run(
+    client: Client,
+    restored: watch::Receiver<u64>,
+    ingress: Option<IngressOptions>,
+    events: mpsc::Sender<SourceEvent>,
+) {
+    let for_gateways = ingress.as_ref().map(ingress::collections).unwrap_or_default();
+    let mut streams = streams(&client, &restored);
+    streams
+        .extend(for_gateways.iter().filter_map(|collection| ingress::stream(&client, &restored, collection)));
+    let mut watch_events = select_all(streams).ready_chunks(MAX_EVENTS_PER_BATCH);
+    let mut core = KubernetesSourceState::new(for_gateways);
+    if events.send(SourceEvent::IngressSync(core.ingress_sync())).await.is_err() {
+        return;
+    }
     loop {
         let batch = tokio::select! {
             batch = watch_events.next() => batch,
@@ -56,7 +70,7 @@ pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::S
 fn streams(
     client: &Client,
     restored: &watch::Receiver<u64>,
-) -> Vec<BoxStream<'static, (WatchedKind, ListWatchEvent)>> {
+) -> Vec<BoxStream<'static, (Collection, ListWatchEvent)>> {
     vec![
         follow::<partial_object::SlimNamespace>(client.clone(), restored.clone()).boxed(),
         follow::<partial_object::SlimNode>(client.clone(), restored.clone()).boxed(),

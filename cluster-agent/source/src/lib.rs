@@ -8,7 +8,7 @@ mod status;
 
 pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
-use sealane_agent_model::index::{IndexChange, IndexedPolicy};
+use sealane_agent_model::index::{IndexChange, IndexedPolicy, IngressSync};
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -26,6 +26,8 @@ pub enum SourceEvent {
     Unavailable(UnreadableKinds),
     /// Whether the EndpointSlice watch is failing. Only the Kubernetes source sends this event.
     EndpointWatchDown(bool),
+    /// How much of what Gateways need has been listed. Only the Kubernetes source sends this event, and begins with it.
+    IngressSync(IngressSync),
 }
 
 /// The kinds that cannot be read, with the reasons.

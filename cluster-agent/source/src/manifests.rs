@@ -17,6 +17,7 @@ mod mesh;
 mod policies;
 mod rejected_denies;
 mod scan;
+mod secrets;
 mod split;
 pub mod untyped_objects;
 pub mod validate;

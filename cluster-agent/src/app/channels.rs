@@ -21,7 +21,8 @@ use sealane_agent_model::config_journal::ConfigJournal;
 use sealane_agent_model::foreign::ForeignConfig;
 use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
 use sealane_agent_model::gateway_state::GatewayLiveness;
-use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::index::{ClusterIndex, IngressVersions};
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::lanes::{LaneTracker, LaneVerdicts};
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::RouteStatuses;
@@ -53,6 +54,10 @@ pub(super) struct AgentChannels {
     pub(super) foreign_statuses: watch::Sender<ForeignStatuses>,
     /// The status of routes and TrafficPolicies; `None` until `common` is known.
     pub(super) route_statuses: watch::Sender<Option<RouteStatuses>>,
+    /// The translation of the Gateways; `None` until all their lists are complete, and if the agent runs no Gateways.
+    pub(super) ingress: watch::Sender<Option<Arc<IngressState>>>,
+    /// Signals the changes of the index that concern Gateways.
+    pub(super) ingress_versions: watch::Sender<IngressVersions>,
     /// Which callers of other clusters this cluster's routes miss.
     pub(super) importer_coverage: watch::Sender<Vec<ImporterCoverage>>,
     pub(super) catalog_stream: CatalogStreamPublisher,
@@ -118,6 +123,8 @@ impl AgentChannels {
             foreign: watch::Sender::default(),
             foreign_statuses: watch::Sender::default(),
             route_statuses: watch::Sender::default(),
+            ingress: watch::Sender::default(),
+            ingress_versions: watch::Sender::default(),
             importer_coverage: watch::Sender::default(),
             catalog_stream: CatalogStreamPublisher::default(),
             removal: RemovalSignal::new(removed),

@@ -13,6 +13,7 @@ use anyhow::{Context, ensure};
 use sealane_agent_identity::enroll::JoinCredential;
 use sealane_agent_identity::key_store::{AgentKeyStore, SecretKeyStore};
 use sealane_agent_identity::state_dir::{ApiServerAccess, StateDir, StateError};
+use sealane_agent_ingress::inputs::{IngressNamespaces, IngressOptions};
 use sealane_agent_k8s::leader_election::{self, LeaderElector, Leadership, LeaseStatus, ReplicaRole};
 use sealane_agent_k8s::{AgentEventRecorder, Kubernetes, RelistSignal, TokenReviewClient};
 use sealane_agent_model::index::ClusterIndex;
@@ -245,11 +246,24 @@ impl AgentPlatform {
         }
     }
 
+    /// The settings for Gateways; `None` if the agent runs none.
+    pub(super) fn ingress_options(&self, namespaces: Option<IngressNamespaces>) -> Option<IngressOptions> {
+        Some(match self {
+            AgentPlatform::Files { .. } => {
+                IngressOptions { namespaces: IngressNamespaces::All, own_namespace: None }
+            }
+            AgentPlatform::Kubernetes { args, .. } => {
+                IngressOptions { namespaces: namespaces?, own_namespace: Some(args.namespace.clone()) }
+            }
+        })
+    }
+
     /// Starts watching the cluster. The task ends when the receiver is dropped.
     pub(super) fn spawn_source(
         &self,
         tasks: &TaskSupervisor,
         state: &StateDir,
+        ingress: Option<IngressOptions>,
         events: mpsc::Sender<SourceEvent>,
     ) -> Result<(), StateError> {
         match self {
@@ -265,6 +279,7 @@ impl AgentPlatform {
                 tasks.spawn(sealane_agent_source::kubernetes::run(
                     client.clone(),
                     restored.subscribe(),
+                    ingress,
                     events,
                 ));
             }

@@ -5,11 +5,12 @@ use crate::health::gateways::PodInfoPublisher;
 use crate::proxy_api::local_calls::SubscriptionRegistry;
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
 use sealane_agent_model::config_journal::ConfigJournal;
-use sealane_agent_model::index::{AffectedKeys, ClusterIndex, MeshChanges};
+use sealane_agent_model::index::{AffectedKeys, ClusterIndex, IngressVersions, MeshChanges};
 use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
 use sealane_core::name::PodKey;
 use sealane_core::time::Millis;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{mpsc, watch};
@@ -22,6 +23,7 @@ pub(super) struct SourcePublishers {
     pub(super) cluster_watches: PodInfoPublisher,
     pub(super) subscriptions: SubscriptionRegistry,
     pub(super) journal: watch::Sender<ConfigJournal>,
+    pub(super) ingress: watch::Sender<IngressVersions>,
 }
 
 /// Applies source events to the index and the catalog. `pod` is the pod of this process.
@@ -33,7 +35,7 @@ pub(super) async fn run_catalog_builder(
     publishers: SourcePublishers,
     stop: CancellationToken,
 ) {
-    let SourcePublishers { findings, cluster_watches, subscriptions, journal } = publishers;
+    let SourcePublishers { findings, cluster_watches, subscriptions, journal, ingress } = publishers;
     let (mut catalog, mut sees_pods) = (LocalCatalog::default(), true);
     let (mut ready, mut api_unreachable, mut outage) = (false, false, OutageDetector::default());
     loop {
@@ -74,6 +76,7 @@ pub(super) async fn run_catalog_builder(
                 findings.unavailable(failures);
             }
             Some(SourceEvent::EndpointWatchDown(now)) => api_unreachable = now,
+            Some(SourceEvent::IngressSync(sync)) => index.ingress.set_sync(sync),
             None => {}
         }
         if ready {
@@ -87,6 +90,7 @@ pub(super) async fn run_catalog_builder(
             }
             index.track_route_backends(&mesh_changes);
             subscriptions.publish(&index, mesh_changes);
+            watch_ext::send_if_changed(&ingress, index.ingress.versions());
         }
         let changed = catalog.update(&index, &own, &touched);
         findings.exports(&catalog.errors);

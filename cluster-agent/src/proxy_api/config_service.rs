@@ -4,6 +4,8 @@
 //! proxy gets the latest values when it is ready, so it costs one buffered delta.
 
 mod authorizers;
+mod ingress;
+mod role;
 
 use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
@@ -11,7 +13,8 @@ use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
 use crate::token_keys::{KeySetChannels, KeySetSubscriber};
 use sealane_agent_model::catalog::{LocalCluster, locality_of};
 use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, PolicyKey};
+use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, IngressVersions, MeshChanges, PolicyKey};
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeFailure, ProbeReporterId};
 use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
@@ -21,7 +24,7 @@ use sealane_agent_model::routing::downgrade_traffic_policies;
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
-use sealane_core::name::{ClusterName, Namespace, PodKey, PodUid};
+use sealane_core::name::{ClusterName, PodKey, PodUid};
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::config_server::Config;
@@ -68,6 +71,10 @@ pub struct ConfigService {
     pub own: Arc<LocalCluster>,
     /// The shared configuration; `None` until the source and the view are loaded, so that no proxy gets an incomplete one.
     pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    /// The translation of the Gateways; `None` until all their lists are complete.
+    pub ingress: watch::Receiver<Option<Arc<IngressState>>>,
+    /// Signals changes of the endpoints of the Gateways' backends.
+    pub ingress_versions: watch::Receiver<IngressVersions>,
     /// The map from source addresses to workloads.
     pub origins: watch::Receiver<WorkloadOrigins>,
     /// The gateways' drain period in seconds, if every gateway declares one.
@@ -120,11 +127,6 @@ struct ConnectedProxy {
 }
 
 impl ConnectedProxy {
-    /// The namespace of a sidecar's identity.
-    fn namespace(&self) -> Option<Namespace> {
-        Namespace::parse(self.spiffe_id.path().strip_prefix("ns/")?.split('/').next()?).ok()
-    }
-
     /// Removes from a delta what the proxy does not support.
     fn downgrade(&self, delta: &mut wire::ProxyDelta) {
         required_features::downgrade(delta, &self.hello);
@@ -168,12 +170,9 @@ impl Config for ConfigService {
         self.proxies.connected(
             proxy.id,
             ProxyStatus {
-                role: if matches!(proxy.role, ProxyConfigRole::Gateway) { "gateway" } else { "sidecar" },
+                role: proxy.role.name(),
                 spiffe_id: proxy.spiffe_id.to_string(),
-                pod: match &proxy.role {
-                    ProxyConfigRole::Sidecar(Some(pod)) => Some(pod.to_string()),
-                    _ => None,
-                },
+                pod: proxy.role.pod().map(ToString::to_string),
                 inbound_address: proxy.inbound_address.clone(),
                 draining: false,
                 sent_version: 0,
@@ -219,27 +218,14 @@ impl ConfigService {
     }
 
     fn admit(&self, svid: &Svid, hello: wire::ProxyHello) -> Result<ConnectedProxy, Refusal> {
-        let proxy_hello = hello.hello.unwrap_or_default();
+        let proxy_hello = hello.hello.clone().unwrap_or_default();
         hello::negotiate(&hello::hello(None), &proxy_hello)
             .map_err(|e| Refusal::failed_precondition(e.to_string()))?;
         let supports_long_names = hello::has_feature(&proxy_hello, hello::FEATURE_LONG_NAMES);
         let supports_policies = hello::has_feature(&proxy_hello, hello::FEATURE_ACCESS_POLICIES);
         let supports_queries = hello::has_feature(&proxy_hello, hello::FEATURE_SUMMARIES);
         let inbound_address = hello.inbound_address.chars().take(80).collect();
-        let role = match wire::Role::try_from(hello.role) {
-            Ok(wire::Role::Gateway) => ProxyConfigRole::Gateway,
-            Ok(wire::Role::Sidecar) if hello.pod_name.is_empty() => ProxyConfigRole::Sidecar(None),
-            Ok(wire::Role::Sidecar) => {
-                let namespace = Namespace::parse(&hello.pod_namespace)
-                    .map_err(|e| Refusal::invalid_argument(e.to_string()))?;
-                ProxyConfigRole::Sidecar(Some(PodKey { namespace, name: hello.pod_name.into() }))
-            }
-            _ => {
-                return Err(Refusal::invalid_argument(
-                    "unsupported proxy role: the agent serves only sidecars and gateways",
-                ));
-            }
-        };
+        let role = role::requested(&svid.spiffe_id, &hello)?;
         self.authorize_role(&svid.spiffe_id, &role)?;
         let supports_gateway_ports = role == ProxyConfigRole::Gateway
             && hello::has_feature(&proxy_hello, hello::FEATURE_GATEWAY_PORTS);
@@ -319,41 +305,6 @@ impl ConfigService {
         pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str())).map(|(key, _)| key.to_string())
     }
 
-    /// Checks that the certificate authorizes the role: a gateway needs the gateway identity, and a sidecar that of its
-    /// pod's ServiceAccount.
-    fn authorize_role(&self, id: &SpiffeId, role: &ProxyConfigRole) -> Result<(), Refusal> {
-        let domain = &self.own.trust_domain;
-        let expected = match role {
-            ProxyConfigRole::Gateway => SpiffeId::gateway(domain),
-            ProxyConfigRole::Sidecar(None) if id.trust_domain() == domain && id.path().starts_with("ns/") => {
-                return Ok(());
-            }
-            ProxyConfigRole::Sidecar(None) => {
-                return Err(Refusal::permission_denied("a sidecar must present a workload certificate"));
-            }
-            ProxyConfigRole::Sidecar(Some(pod)) => {
-                let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-                let found = index.pods.get(pod);
-                let found =
-                    found.ok_or_else(|| Refusal::not_found(format!("this cluster has no Pod {pod}")))?;
-                let account = found.account.as_ref().ok_or_else(|| {
-                    Refusal::permission_denied(format!(
-                        "cannot issue an identity to Pod {pod}: the name of its ServiceAccount is too long"
-                    ))
-                })?;
-                SpiffeId::workload(domain, &pod.namespace, account)
-            }
-        };
-        if *id == expected {
-            return Ok(());
-        }
-        let reason = format!(
-            "the proxy needs the certificate of {expected}, not of {id}: create a token for that identity \
-             (`sealane agent workload-token`), and start the proxy with it"
-        );
-        Err(Refusal::permission_denied(reason))
-    }
-
     async fn run_stream(
         self,
         proxy: ConnectedProxy,
@@ -363,10 +314,7 @@ impl ConfigService {
     ) {
         let reporter = ProbeReporterId(proxy.id);
         let is_gateway = matches!(proxy.role, ProxyConfigRole::Gateway);
-        let (role, pod) = match &proxy.role {
-            ProxyConfigRole::Gateway => ("gateway", None),
-            ProxyConfigRole::Sidecar(pod) => ("sidecar", pod.as_ref().map(tracing::field::display)),
-        };
+        let (role, pod) = (proxy.role.name(), proxy.role.pod().map(tracing::field::display));
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, %role, pod, "proxy connected");
         let process = format!("{} {}", proxy.spiffe_id, proxy.inbound_address);
         self.connection_stats.connected(proxy.id, &process);
@@ -408,7 +356,7 @@ impl ConfigService {
         sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
     ) -> Option<Locality> {
         // A pod's locality is known only after the initial sync.
-        let has_pod = matches!(proxy.role, ProxyConfigRole::Sidecar(Some(_)));
+        let has_pod = proxy.role.pod().is_some();
         if has_pod && self.common.clone().wait_for(Option::is_some).await.is_err() {
             return None;
         }
@@ -430,24 +378,27 @@ impl ConfigService {
     ) -> Result<(), Refusal> {
         let mut common = self.common.clone();
         let Some(locality) = self.send_welcome(proxy, sender).await else { return Ok(()) };
-        let mut last_sent = SentRoutes::new(proxy.role.clone(), proxy.namespace(), &proxy.hello);
+        let mut last_sent =
+            SentRoutes::new(proxy.role.clone(), role::namespace_of(&proxy.spiffe_id), &proxy.hello);
         let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
         let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
         let (mut drain, mut sent_drain) = (self.drain.clone(), None);
         let (mut unlisted_pods, mut pod_access) =
             (proxy.unlisted_pods.subscribe(), SentPodAccess::new(proxy.pod_uid.clone()));
         let mut authorizers = authorizers::AuthorizerSubscriber::new(self, proxy);
+        let mut gateway = ingress::GatewaySubscriber::start(self, proxy).await;
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
             let Ok(permit) = sender.reserve().await else { return Ok(()) };
-            let Ok(now) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else { return Ok(()) };
-            let Some(now) = now else { return Ok(()) };
-            self.authorize_role(&proxy.spiffe_id, &proxy.role).or_else(ignore_deleted_pod)?;
-            if self.locality(&proxy.role).is_some_and(|now| now != locality) {
-                return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
-            }
+            // Read the translation first, so that `now` has every import that it names.
+            let translation = gateway.translation();
+            let Ok(Some(now)) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else {
+                return Ok(());
+            };
+            self.check_admission(proxy, &locality)?;
             self.report_unreachable(proxy, &mut unreached);
+            let ingress = gateway.next_delta(translation.as_deref(), &mut last_sent, &now)?;
             // Do not await before `local_calls_delta`: a subscription in between would be answered without its import.
             let (upserts, deletes) = self.items_delta(proxy, &mut last_sent, &now);
             let callers = proxy
@@ -466,6 +417,7 @@ impl ConfigService {
                 || !upserts.is_empty()
                 || !deletes.is_empty()
                 || settings_changed
+                || ingress.is_some()
                 || proxy.key_sets.is_behind();
             if has_changes || (sent != Some(now.revision) && last.elapsed() >= REVISION_UPDATE_INTERVAL) {
                 (version, last) = (version + 1, Instant::now());
@@ -478,6 +430,7 @@ impl ConfigService {
                     deletes,
                     origins: callers,
                     gateway_drain_s,
+                    ingress,
                     ..wire::ProxyDelta::default()
                 };
                 pod_access.extend(&mut delta);
@@ -487,6 +440,7 @@ impl ConfigService {
                 }
                 proxy.downgrade(&mut delta);
                 proxy.key_sets.extend(&mut delta, &self.index);
+                ingress::check_size(&delta)?;
                 permit.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);
             } else {
@@ -502,12 +456,22 @@ impl ConfigService {
                 changed = drain.changed() => if changed.is_err() { return Ok(()) },
                 () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
                 () = authorizers.changed() => {}
+                () = gateway.changed() => {}
                 () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
                 Ok(()) = unlisted_pods.changed() => {}
                 () = proxy.key_sets.changed() => {}
                 () = sender.closed() => return Ok(()),
             }
         }
+    }
+
+    /// Fails if a proxy has lost the right to its role, or is no longer at the locality that it was told.
+    fn check_admission(&self, proxy: &ConnectedProxy, locality: &Locality) -> Result<(), Refusal> {
+        self.authorize_role(&proxy.spiffe_id, &proxy.role).or_else(ignore_deleted_pod)?;
+        if self.locality(&proxy.role).is_some_and(|now| now != *locality) {
+            return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
+        }
+        Ok(())
     }
 
     /// Reads the policies that a proxy needs besides those of its exports. Returns whether they changed.
@@ -564,6 +528,9 @@ impl ConfigService {
     fn reportable_policy(&self, role: &ProxyConfigRole, policy: &str) -> Option<String> {
         match role {
             ProxyConfigRole::Gateway => Some(policy.to_owned()),
+            ProxyConfigRole::Ingress { gateway, .. } => {
+                (policy.split_once('/')?.0 == gateway.namespace).then(|| policy.to_owned())
+            }
             ProxyConfigRole::Sidecar(_) if policy.is_empty() => {
                 self.mtls(role).map(|(policy, _)| policy.to_string())
             }
@@ -578,7 +545,7 @@ impl ConfigService {
 
     /// The locality of a proxy's pod, if known.
     fn locality(&self, role: &ProxyConfigRole) -> Option<Locality> {
-        let ProxyConfigRole::Sidecar(Some(pod)) = role else { return None };
+        let pod = role.pod()?;
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         locality_of(&index, &self.own, pod)
     }
@@ -616,7 +583,9 @@ impl ConfigService {
                 Some(Request::Applied(applied)) => self.on_applied(proxy, applied),
                 Some(Request::Experience(reported)) => {
                     let (workload, pod) = match &proxy.role {
-                        ProxyConfigRole::Sidecar(pod) => (proxy.spiffe_id.workload_name(), pod.as_ref()),
+                        ProxyConfigRole::Sidecar(pod) | ProxyConfigRole::Ingress { pod, .. } => {
+                            (proxy.spiffe_id.workload_name(), pod.as_ref())
+                        }
                         ProxyConfigRole::Gateway => (None, None),
                     };
                     self.connection_stats.record(

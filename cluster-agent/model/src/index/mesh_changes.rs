@@ -85,6 +85,8 @@ impl ClusterIndex {
             IndexedObject::Endpoints(..) => true,
             IndexedObject::Export(..)
             | IndexedObject::Route(_)
+            | IndexedObject::GatewayRoute(_)
+            | IndexedObject::Ingress(..)
             | IndexedObject::Grant(..)
             | IndexedObject::ForeignMesh(..)
             | IndexedObject::ForeignService(..) => false,
@@ -126,6 +128,7 @@ impl ClusterIndex {
             }
             IndexedObjectKey::Export(_)
             | IndexedObjectKey::Route(_)
+            | IndexedObjectKey::Ingress(..)
             | IndexedObjectKey::Grant(_)
             | IndexedObjectKey::ForeignMesh(_)
             | IndexedObjectKey::ForeignService(_) => {}

@@ -1,15 +1,16 @@
 //! The indexed form of routes, TrafficPolicies and ReferenceGrants.
 
 use super::{
-    AffectedKeys, ClusterIndex, FieldError, FieldErrors, MeshChanges, describe_parse_error, millis, name_of,
-    namespace_of,
+    AffectedKeys, ClusterIndex, FieldError, FieldErrors, IndexedObject, MeshChanges, describe_parse_error,
+    millis, name_of, namespace_of,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_agent_ingress::inputs::{self as ingress, CrossNamespaceRef};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_route::compile::CONTROLLER_NAME;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{
-    GATEWAY_GROUP, ObjectKey, ObjectMetadata, RoutingObject, SCOPE_ANNOTATION, Target, TargetKind,
+    GATEWAY_GROUP, ObjectKey, ObjectMetadata, RoutingObject, SCOPE_ANNOTATION, is_gateway_parent,
     is_mesh_parent,
 };
 use serde::Deserialize;
@@ -17,7 +18,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// A route or a TrafficPolicy.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexedRoute {
     /// The parsed object.
     pub object: Arc<RoutingObject>,
@@ -34,6 +35,13 @@ pub struct StoredStatus {
     pub resource_version: String,
     /// The field `status`.
     pub status: Value,
+}
+
+impl StoredStatus {
+    /// Whether a controller has written a route's status for a parent.
+    pub(super) fn has_entry_of(&self, controller: &str) -> bool {
+        items(&self.status["parents"]).any(|entry| entry["controllerName"] == controller)
+    }
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -58,12 +66,16 @@ impl IndexedRoute {
         spec: &Value,
         stored: Option<StoredStatus>,
     ) -> Result<Option<Self>, FieldError> {
-        let has_parent = items(&spec["parentRefs"]).any(is_mesh_parent);
-        let is_ours = |entry: &Value| entry["controllerName"] == CONTROLLER_NAME;
-        let has_status = stored.as_ref().is_some_and(|stored| items(&stored.status["parents"]).any(is_ours));
-        if !has_parent && !has_status && kind != ObjectKind::TrafficPolicy {
-            return Ok(None);
-        }
+        let is_needed = concerns_mesh(kind, spec, stored.as_ref());
+        is_needed.then(|| Self::parse(kind, metadata, spec, stored)).transpose()
+    }
+
+    fn parse(
+        kind: ObjectKind,
+        metadata: &ObjectMeta,
+        spec: &Value,
+        stored: Option<StoredStatus>,
+    ) -> Result<Self, FieldError> {
         let name = name_of(metadata)?;
         if !is_object_name(name) {
             let reason = "must have at most 253 lower-case letters, digits, hyphens and dots";
@@ -75,7 +87,35 @@ impl IndexedRoute {
             created: millis(metadata.creation_timestamp.clone()),
             scope: metadata.annotations.as_ref().and_then(|all| all.get(SCOPE_ANNOTATION)).cloned(),
         };
-        Ok(Some(IndexedRoute { object: Arc::new(RoutingObject::parse(meta, spec)), stored }))
+        Ok(IndexedRoute { object: Arc::new(RoutingObject::parse(meta, spec)), stored })
+    }
+}
+
+fn concerns_mesh(kind: ObjectKind, spec: &Value, stored: Option<&StoredStatus>) -> bool {
+    kind == ObjectKind::TrafficPolicy
+        || items(&spec["parentRefs"]).any(is_mesh_parent)
+        || stored.is_some_and(|stored| stored.has_entry_of(CONTROLLER_NAME))
+}
+
+impl IndexedObject {
+    /// Parses a route or a TrafficPolicy; `None` if it concerns neither the mesh nor a Gateway.
+    ///
+    /// # Errors
+    /// Fails if the name or the namespace is invalid.
+    pub fn of_route(
+        kind: ObjectKind,
+        metadata: &ObjectMeta,
+        spec: &Value,
+        stored: Option<StoredStatus>,
+    ) -> Result<Option<Self>, FieldError> {
+        if concerns_mesh(kind, spec, stored.as_ref()) {
+            return Ok(IndexedRoute::reduce(kind, metadata, spec, stored)?.map(Self::Route));
+        }
+        let has_status = stored.as_ref().is_some_and(|stored| stored.has_entry_of(ingress::CONTROLLER_NAME));
+        let is_needed = has_status || items(&spec["parentRefs"]).any(is_gateway_parent);
+        is_needed
+            .then(|| IndexedRoute::parse(kind, metadata, spec, stored).map(Self::GatewayRoute))
+            .transpose()
     }
 }
 
@@ -88,7 +128,7 @@ pub struct GrantKey {
     pub name: String,
 }
 
-/// A ReferenceGrant: which routes of other namespaces may name backends in its namespace.
+/// A ReferenceGrant: which objects of other namespaces may name objects in its namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReferenceGrant {
@@ -131,22 +171,20 @@ impl ReferenceGrant {
         Ok((key, grant))
     }
 
-    /// Whether `route` may name `backend`, which is in the grant's namespace.
-    pub(crate) fn permits(&self, route: &ObjectKey, backend: &Target) -> bool {
-        let is_route = |from: &GrantFrom| {
+    /// Whether the grant permits a reference to an object in its namespace.
+    pub(crate) fn permits(&self, reference: CrossNamespaceRef<'_>) -> bool {
+        let is_from = |from: &GrantFrom| {
             from.group == GATEWAY_GROUP
-                && from.kind == route.kind.as_str()
-                && from.namespace == route.namespace.as_str()
+                && from.kind == reference.from_kind
+                && from.namespace == reference.from_namespace
         };
-        let is_backend = |to: &GrantTo| {
-            let is_kind = matches!(
-                (backend.kind, to.group.as_str(), to.kind.as_str()),
-                (TargetKind::Service, "" | "core", "Service")
-                    | (TargetKind::Import, "multicluster.x-k8s.io", "ServiceImport")
-            );
-            is_kind && to.name.as_ref().is_none_or(|name| name == backend.service.name.as_str())
+        let is_to = |to: &GrantTo| {
+            let group = if to.group == "core" { "" } else { &to.group };
+            group == reference.to_group
+                && to.kind == reference.to_kind
+                && to.name.as_ref().is_none_or(|name| *name == reference.to.name)
         };
-        self.from.iter().any(is_route) && self.to.iter().any(is_backend)
+        self.from.iter().any(is_from) && self.to.iter().any(is_to)
     }
 }
 
@@ -169,5 +207,6 @@ impl ClusterIndex {
         let services = changes.addresses.iter().filter_map(|address| self.services_at.get(address));
         let services: Vec<&ServiceKey> = services.flatten().collect();
         services.into_iter().for_each(|service| self.routing.mark_endpoints_changed(service));
+        changes.services.iter().for_each(|service| self.ingress.mark_endpoints_changed(service));
     }
 }

@@ -4,6 +4,7 @@ use super::{GrantKey, IndexedRoute, ReferenceGrant, ServiceInfo, StoredStatus};
 use crate::multimap::MultiMap;
 use crate::shared_map::{self, SharedMap};
 use imbl::OrdMap;
+use sealane_agent_ingress::inputs::{CrossNamespaceRef, ObjectName};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,11 +139,25 @@ impl RoutingObjects {
 
     /// Whether a ReferenceGrant lets `route` name `backend`.
     pub(crate) fn is_granted(&self, route: &ObjectKey, backend: &Target) -> bool {
-        let namespace = &backend.service.namespace;
+        let (to_group, to_kind) = match backend.kind {
+            TargetKind::Service => ("", "Service"),
+            TargetKind::Import => ("multicluster.x-k8s.io", "ServiceImport"),
+        };
+        let ServiceKey { namespace, name } = &backend.service;
+        self.permits(CrossNamespaceRef {
+            from_kind: route.kind.as_str(),
+            from_namespace: route.namespace.as_str(),
+            to_group,
+            to_kind,
+            to: &ObjectName { namespace: namespace.to_string(), name: name.to_string() },
+        })
+    }
+
+    /// Whether a ReferenceGrant permits a reference.
+    pub(crate) fn permits(&self, reference: CrossNamespaceRef<'_>) -> bool {
+        let Ok(namespace) = &Namespace::parse(&reference.to.namespace) else { return false };
         let grants = self.grants.range(GrantKey { namespace: namespace.clone(), name: String::new() }..);
-        grants
-            .take_while(|(key, _)| key.namespace == *namespace)
-            .any(|(_, grant)| grant.permits(route, backend))
+        grants.take_while(|(key, _)| key.namespace == *namespace).any(|(_, grant)| grant.permits(reference))
     }
 
     pub(crate) fn changes_since(&self, old: &Self) -> ObjectChanges {

@@ -134,10 +134,7 @@ pub fn authorizer_services(
         let (service, no_pod) =
             (index.services.get(key)?, PodKey { namespace: key.namespace.clone(), name: "".into() });
         let caller = &Caller::of_sidecar(index, own, pod.unwrap_or(&no_pod));
-        let is_ipv4 = service
-            .cluster_ips
-            .first()
-            .map_or(service.facts.ip_families.first() != Some(&IpFamily::V6), IpAddr::is_ipv4);
+        let is_ipv4 = is_primary_family_ipv4(index, key, service);
         let mut found =
             ServiceLookup { index, own, caller, key, service, is_ipv4 }.to_wire(MAX_ENDPOINTS / named.len());
         if pod.is_none() && own.on_kubernetes {
@@ -153,6 +150,30 @@ pub fn authorizer_services(
         Some(found)
     };
     named.iter().filter_map(lookup).collect()
+}
+
+/// A backend of an ingress, with its endpoints of the primary address family. It needs no cluster IP.
+pub(crate) fn ingress_backend(
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    caller: &Caller,
+    key: &ServiceKey,
+) -> Option<wire::LocalService> {
+    let service = index.services.get(key)?;
+    let is_ipv4 = is_primary_family_ipv4(index, key, service);
+    Some(ServiceLookup { index, own, caller, key, service, is_ipv4 }.to_wire(MAX_ENDPOINTS))
+}
+
+/// Without a cluster IP, the primary family is the first that has endpoints: such a Service may declare both families, or none.
+fn is_primary_family_ipv4(index: &ClusterIndex, key: &ServiceKey, service: &ServiceInfo) -> bool {
+    let has_endpoints = |family: &IpFamily| {
+        index.slices_of(key).any(|(_, slice)| slice.family == *family && !slice.endpoints.is_empty())
+    };
+    let mut families = service.facts.ip_families.iter().copied().chain([IpFamily::V4, IpFamily::V6]);
+    service
+        .cluster_ips
+        .first()
+        .map_or_else(|| families.find(has_endpoints) != Some(IpFamily::V6), IpAddr::is_ipv4)
 }
 
 fn port_mappings(index: &ClusterIndex, own: &LocalCluster, address: IpAddr) -> Option<wire::PortMappings> {

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::catalog::{ExportBackend, ExportShard};
 use crate::shared_map::{self, SharedMap};
+use sealane_agent_ingress::inputs::ObjectName;
 use sealane_core::name::{ClusterName, PodKey, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +60,34 @@ pub enum ProxyConfigRole {
     /// A sidecar, which can dial every import. If it has a pod, it also accepts connections for the exported services that
     /// the pod backs.
     Sidecar(Option<PodKey>),
+    /// A proxy of a Gateway, which dials the backends of its routes.
+    Ingress {
+        /// The Gateway.
+        gateway: ObjectName,
+        /// The proxy's own pod.
+        pod: Option<PodKey>,
+    },
+}
+
+impl ProxyConfigRole {
+    /// The role's name in the status and in logs.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Gateway => "gateway",
+            Self::Sidecar(_) => "sidecar",
+            Self::Ingress { .. } => "ingress",
+        }
+    }
+
+    /// The pod that the proxy has named.
+    #[must_use]
+    pub fn pod(&self) -> Option<&PodKey> {
+        match self {
+            Self::Gateway => None,
+            Self::Sidecar(pod) | Self::Ingress { pod, .. } => pod.as_ref(),
+        }
+    }
 }
 
 /// The configuration sent to one proxy so far: its role's part of [`SharedProxyConfig`].
@@ -105,14 +134,14 @@ impl SentProxyConfig {
                     ProxyConfigItem::Inbound,
                 );
             }
-            ProxyConfigRole::Sidecar(pod) => {
+            ProxyConfigRole::Sidecar(_) | ProxyConfigRole::Ingress { .. } => {
                 delta.diff_shared(
                     &before.outbound,
                     &now.outbound,
                     ProxyConfigItemKey::Outbound,
                     ProxyConfigItem::Outbound,
                 );
-                if let Some(pod) = pod {
+                if let ProxyConfigRole::Sidecar(Some(pod)) = role {
                     self.diff_pod_services(pod, &before, now, &mut delta);
                 }
             }
@@ -128,7 +157,7 @@ impl SentProxyConfig {
             ProxyConfigRole::Gateway => {
                 self.common.gateway_imports.all().get(service).cloned().map(ProxyConfigItem::GatewayImport)
             }
-            ProxyConfigRole::Sidecar(_) => {
+            ProxyConfigRole::Sidecar(_) | ProxyConfigRole::Ingress { .. } => {
                 self.common.outbound.get(service).cloned().map(ProxyConfigItem::Outbound)
             }
         }
@@ -139,6 +168,7 @@ impl SentProxyConfig {
         let inbound = match role {
             ProxyConfigRole::Gateway => self.common.inbound.get(service).cloned(),
             ProxyConfigRole::Sidecar(_) => self.pod_services.get(service).cloned().map(Arc::new),
+            ProxyConfigRole::Ingress { .. } => None,
         };
         inbound.map(ProxyConfigItem::Inbound)
     }

@@ -15,7 +15,7 @@ pub struct SentPodAccess {
     uid: Option<PodUid>,
     /// The mTLS mode of a sidecar's pod.
     mtls: Option<PodMtlsMode>,
-    /// The policies of a sidecar's pod.
+    /// The policies of a sidecar's pod, or of an ingress proxy's Gateway.
     own: Option<AccessTable>,
     /// The policies of the pods that a gateway has asked for.
     unlisted: Vec<(String, AccessTable)>,
@@ -44,6 +44,10 @@ impl SentPodAccess {
                 let answer =
                     |name: &String| Some((name.clone(), PolicySubject::access_by_text(index, name)?));
                 now.unlisted = unlisted_pods.iter().filter_map(answer).collect();
+            }
+            ProxyConfigRole::Ingress { gateway, .. } => {
+                let namespace = gateway.namespace.parse().ok();
+                now.own = namespace.map(|namespace| index.access_to_gateway(&namespace, &gateway.name));
             }
             ProxyConfigRole::Sidecar(None) => {}
             ProxyConfigRole::Sidecar(Some(key)) => {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// A connected proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ProxyStatus {
-    /// The proxy's role: `sidecar` or `gateway`.
+    /// The proxy's role: `sidecar`, `gateway` or `ingress`.
     pub role: &'static str,
     /// The proxy's SPIFFE ID.
     pub spiffe_id: String,

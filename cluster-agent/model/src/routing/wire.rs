@@ -18,6 +18,12 @@ impl RouteTables {
         Some(wire::Routing { table: table.encoded.clone(), backends: Vec::new() })
     }
 
+    /// The TrafficPolicy of `parent` without its routes, as an ingress gets it.
+    pub(crate) fn policy_message(&self, parent: &Target) -> Option<wire::Routing> {
+        let policy = Some(self.routing_for(parent, None)?.policy.clone()?);
+        Some(wire::Routing { table: Routing { policy, ..Routing::default() }.encode(), backends: Vec::new() })
+    }
+
     /// The policy that limits the requests to this cluster's pods behind `parent`.
     pub(crate) fn rate_limit_policy(&self, parent: &Target) -> Option<&ActivePolicy> {
         self.parents.get(parent)?.rate_limit_policy.as_ref()

@@ -1,9 +1,10 @@
 //! The state machine that turns watch events into source events. No I/O.
 
-use super::kind::{ObjectName, WatchedKind};
+use super::ingress::{self, FirstList};
+use super::kind::{Collection, ObjectName, WatchedKind};
 use super::list_watch::{ListWatchEvent, ParsedObject};
 use crate::{ProblemOutcome, SourceEvent, SourceProblem, UnreadableKinds};
-use sealane_agent_model::index::{FieldError, FieldErrors, IndexChange, IndexedObject};
+use sealane_agent_model::index::{FieldError, FieldErrors, IndexChange, IndexedObject, IngressSync};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 
@@ -13,7 +14,9 @@ const MAX_REPORTED_PROBLEMS: usize = 1_000;
 /// The state of all watched kinds.
 #[derive(Debug)]
 pub(super) struct KubernetesSourceState {
-    kinds: BTreeMap<WatchedKind, WatchedKindState>,
+    kinds: BTreeMap<Collection, WatchedKindState>,
+    /// As last sent.
+    ingress_sync: IngressSync,
     ready: bool,
     endpoint_watch_down: bool,
     pending: PendingSourceEvents,
@@ -25,7 +28,7 @@ struct WatchedKindState {
     objects: BTreeMap<ObjectName, TrackedObject>,
     /// The sequence number of the current or last list of this kind.
     list: u32,
-    listed: bool,
+    first_list: FirstList,
     failure: Option<String>,
     problems: BTreeMap<ObjectName, Vec<SourceProblem>>,
 }
@@ -47,24 +50,43 @@ struct PendingSourceEvents {
     failures: bool,
 }
 
-impl Default for KubernetesSourceState {
-    fn default() -> Self {
-        let kinds = WatchedKind::ALL.into_iter().map(|kind| (kind, WatchedKindState::default())).collect();
+impl KubernetesSourceState {
+    /// The state before any list. `for_gateways` is empty if the agent runs no Gateways.
+    pub(super) fn new(for_gateways: Vec<Collection>) -> Self {
+        let ingress_sync = if for_gateways.is_empty() { IngressSync::Disabled } else { IngressSync::Listing };
+        let all = WatchedKind::ALL.into_iter().map(Collection::from).chain(for_gateways);
         KubernetesSourceState {
-            kinds,
+            kinds: all.map(|collection| (collection, WatchedKindState::default())).collect(),
+            ingress_sync,
             ready: false,
             endpoint_watch_down: false,
             pending: PendingSourceEvents::default(),
         }
     }
-}
 
-impl KubernetesSourceState {
     /// Applies a watch event.
-    pub(super) fn on(&mut self, kind: WatchedKind, event: ListWatchEvent) {
-        // Every watched kind has an entry from the start, so no default is ever inserted.
-        let state = self.kinds.entry(kind).or_default();
-        state.on(kind, event, &mut self.pending);
+    pub(super) fn on(&mut self, collection: impl Into<Collection>, event: ListWatchEvent) {
+        let collection = collection.into();
+        let Some(state) = self.kinds.get_mut(&collection) else { return };
+        match event {
+            // The mesh runs without these objects, but Gateways wait for them.
+            ListWatchEvent::Forbidden
+                if self.ingress_sync != IngressSync::Disabled && ingress::needs(collection.kind) =>
+            {
+                state.first_list = FirstList::Forbidden;
+                let failure = ListWatchEvent::Failed(ingress::forbidden_message(&collection));
+                state.on(collection.kind, failure, &mut self.pending);
+            }
+            event => state.on(collection.kind, event, &mut self.pending),
+        }
+    }
+
+    /// How much of what Gateways need has been listed.
+    pub(super) fn ingress_sync(&self) -> IngressSync {
+        match self.ingress_sync {
+            IngressSync::Disabled => IngressSync::Disabled,
+            _ => ingress::sync(self.kinds.iter().map(|(collection, state)| (collection, state.first_list))),
+        }
     }
 
     /// Takes the source events that have accumulated.
@@ -73,7 +95,8 @@ impl KubernetesSourceState {
         let mut events = Vec::new();
         // Send `EndpointWatchDown` before the changes. Only the EndpointSlice watch counts: endpoints are still tracked if
         // pods cannot be read.
-        let endpoint_watch_down = self.kinds.get(&WatchedKind::Slice).is_some_and(|k| k.failure.is_some());
+        let endpoint_watch_down =
+            self.kinds.get(&Collection::from(WatchedKind::Slice)).is_some_and(|k| k.failure.is_some());
         if std::mem::replace(&mut self.endpoint_watch_down, endpoint_watch_down) != endpoint_watch_down {
             events.push(SourceEvent::EndpointWatchDown(endpoint_watch_down));
         }
@@ -87,7 +110,13 @@ impl KubernetesSourceState {
         if out.failures {
             events.push(SourceEvent::Unavailable(self.failures()));
         }
-        if !self.ready && self.kinds.values().all(|k| k.listed) {
+        let sync = self.ingress_sync();
+        if std::mem::replace(&mut self.ingress_sync, sync.clone()) != sync {
+            events.push(SourceEvent::IngressSync(sync));
+        }
+        let mut of_mesh =
+            self.kinds.iter().filter(|(collection, _)| !matches!(collection.kind, WatchedKind::Ingress(_)));
+        if !self.ready && of_mesh.all(|(_, state)| state.first_list != FirstList::Pending) {
             self.ready = true;
             events.push(SourceEvent::Ready);
         }
@@ -95,7 +124,7 @@ impl KubernetesSourceState {
     }
 
     fn failures(&self) -> UnreadableKinds {
-        let failed = self.kinds.iter().filter_map(|(kind, k)| Some((kind.resource(), k.failure.clone()?)));
+        let failed = self.kinds.iter().filter_map(|(of, k)| Some((of.kind.resource(), k.failure.clone()?)));
         failed.collect()
     }
 }
@@ -118,15 +147,14 @@ impl WatchedKindState {
             }
             ListWatchEvent::Listed => {
                 self.sweep(kind, out);
-                self.listed = true;
+                self.first_list = FirstList::Complete;
                 self.clear_failure(out);
             }
             // The kind is not served. Keep the known objects: a starting server may not know its kinds yet, and deleting a
             // CRD sends a delete for each object.
-            ListWatchEvent::NotServed => {
-                self.listed = true;
-                self.clear_failure(out);
-            }
+            ListWatchEvent::NotServed => self.run_without(FirstList::NotServed, out),
+            ListWatchEvent::Forbidden => self.run_without(FirstList::Forbidden, out),
+            ListWatchEvent::Skipped => self.run_without(FirstList::Failing, out),
             ListWatchEvent::Resumed => self.clear_failure(out),
             ListWatchEvent::Failed(reason) => {
                 if self.failure.as_ref() != Some(&reason) {
@@ -140,6 +168,13 @@ impl WatchedKindState {
                 }
             }
         }
+    }
+
+    fn run_without(&mut self, reason: FirstList, out: &mut PendingSourceEvents) {
+        if self.first_list != FirstList::Complete {
+            self.first_list = reason;
+        }
+        self.clear_failure(out);
     }
 
     fn clear_failure(&mut self, out: &mut PendingSourceEvents) {

@@ -1,5 +1,6 @@
 //! The kinds that the source watches, and their API paths.
 
+use sealane_agent_ingress::inputs::{self as ingress, IngressKind};
 use sealane_agent_model::index::{GrantKey, IndexedObjectKey, PolicyKey, SliceKey};
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
 use sealane_route::kind::ObjectKind;
@@ -23,9 +24,36 @@ pub(super) enum WatchedKind {
     Grant,
     ForeignMesh,
     ForeignService,
+    Ingress(IngressKind),
+}
+
+/// The objects of one kind that one watch follows.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Collection {
+    pub(super) kind: WatchedKind,
+    /// `None` for the whole cluster.
+    pub(super) namespace: Option<Namespace>,
+}
+
+impl From<WatchedKind> for Collection {
+    fn from(kind: WatchedKind) -> Self {
+        Collection { kind, namespace: None }
+    }
+}
+
+impl Collection {
+    /// The API paths, in order of preference.
+    pub(super) fn paths(&self) -> Vec<String> {
+        let scoped = |path: &&str| match self.namespace.as_ref().zip(path.rsplit_once('/')) {
+            Some((namespace, (version, resource))) => format!("{version}/namespaces/{namespace}/{resource}"),
+            None => (*path).to_owned(),
+        };
+        self.kind.paths().iter().map(scoped).collect()
+    }
 }
 
 impl WatchedKind {
+    /// The kinds that every agent watches.
     pub(super) const ALL: [WatchedKind; 15] = [
         WatchedKind::Namespace,
         WatchedKind::Node,
@@ -62,6 +90,14 @@ impl WatchedKind {
             WatchedKind::Grant => "referencegrants.gateway.networking.k8s.io",
             WatchedKind::ForeignMesh => "foreignmeshes.sealane.dev",
             WatchedKind::ForeignService => "foreignservices.sealane.dev",
+            WatchedKind::Ingress(IngressKind::GatewayClass) => "gatewayclasses.gateway.networking.k8s.io",
+            WatchedKind::Ingress(IngressKind::Gateway) => "gateways.gateway.networking.k8s.io",
+            WatchedKind::Ingress(IngressKind::ListenerSet) => "listenersets.gateway.networking.k8s.io",
+            WatchedKind::Ingress(IngressKind::BackendTlsPolicy) => {
+                "backendtlspolicies.gateway.networking.k8s.io"
+            }
+            WatchedKind::Ingress(IngressKind::Secret) => "secrets",
+            WatchedKind::Ingress(IngressKind::ConfigMap) => "configmaps",
         }
     }
 
@@ -77,6 +113,7 @@ impl WatchedKind {
             self,
             WatchedKind::Route(_)
                 | WatchedKind::Grant
+                | WatchedKind::Ingress(_)
                 | WatchedKind::ForeignMesh
                 | WatchedKind::ForeignService
         )
@@ -113,7 +150,26 @@ impl WatchedKind {
             WatchedKind::Route(ObjectKind::TrafficPolicy) => &["/apis/sealane.dev/v1alpha1/trafficpolicies"],
             WatchedKind::ForeignMesh => &["/apis/sealane.dev/v1alpha1/foreignmeshes"],
             WatchedKind::ForeignService => &["/apis/sealane.dev/v1alpha1/foreignservices"],
+            WatchedKind::Ingress(IngressKind::GatewayClass) => {
+                &["/apis/gateway.networking.k8s.io/v1/gatewayclasses"]
+            }
+            WatchedKind::Ingress(IngressKind::Gateway) => &["/apis/gateway.networking.k8s.io/v1/gateways"],
+            WatchedKind::Ingress(IngressKind::ListenerSet) => {
+                &["/apis/gateway.networking.k8s.io/v1/listenersets"]
+            }
+            WatchedKind::Ingress(IngressKind::BackendTlsPolicy) => &[
+                "/apis/gateway.networking.k8s.io/v1/backendtlspolicies",
+                "/apis/gateway.networking.k8s.io/v1alpha3/backendtlspolicies",
+            ],
+            WatchedKind::Ingress(IngressKind::Secret) => &["/api/v1/secrets"],
+            WatchedKind::Ingress(IngressKind::ConfigMap) => &["/api/v1/configmaps"],
         }
+    }
+
+    /// Leaves out objects that the agent never needs: Helm's releases are large, and tokens are credentials.
+    pub(super) fn field_selector(self) -> Option<String> {
+        (self == WatchedKind::Ingress(IngressKind::Secret))
+            .then(|| "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token".to_owned())
     }
 
     /// The message for a kind that is not served.
@@ -128,13 +184,17 @@ impl WatchedKind {
 
     /// The index key of an object of this kind; `None` for an invalid name.
     pub(super) fn key(self, name: &ObjectName) -> Option<IndexedObjectKey> {
-        let (namespace, name) = name.parts();
-        let namespace = || Namespace::parse(namespace).ok();
+        let (scope, name) = name.parts();
+        let namespace = || Namespace::parse(scope).ok();
         let service = || Some(ServiceKey { namespace: namespace()?, name: ServiceName::parse(name).ok()? });
         let own = || name.to_owned();
         Some(match self {
             WatchedKind::Namespace => IndexedObjectKey::Namespace(Namespace::parse(name).ok()?),
             WatchedKind::Node => IndexedObjectKey::Node(own()),
+            WatchedKind::Ingress(kind) => IndexedObjectKey::Ingress(
+                kind,
+                ingress::ObjectName { namespace: scope.to_owned(), name: own() },
+            ),
             WatchedKind::Export => IndexedObjectKey::Export(service()?),
             WatchedKind::Service => IndexedObjectKey::Service(service()?),
             WatchedKind::ForeignMesh => IndexedObjectKey::ForeignMesh(service()?),

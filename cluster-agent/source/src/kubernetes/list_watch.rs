@@ -4,7 +4,7 @@
 //! latest state, never a server cache, so an object missing from a list is deleted. [`plan_recovery`] decides what follows a
 //! failure; every retry delay is jittered.
 
-use super::kind::{ObjectName, WatchedKind};
+use super::kind::{Collection, ObjectName, WatchedKind};
 use super::partial_object::SlimObject;
 use super::routing::{self, Availability};
 use crate::SourceProblem;
@@ -15,6 +15,7 @@ use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::{Request, Status};
 use sealane_agent_k8s::{API_REQUEST_TIMEOUT, WATCH_TIMEOUT, describe_api_error};
 use sealane_agent_model::index::{FieldErrors, IndexedObject};
+use sealane_core::name::Namespace;
 use sealane_runtime::backoff::Backoff;
 use sealane_runtime::error_text::error_chain;
 use sealane_runtime::watch_ext;
@@ -54,6 +55,10 @@ pub(super) enum ListWatchEvent {
     Listed,
     /// The API server does not serve the kind, and the agent runs without it.
     NotServed,
+    /// The agent may not list an extension kind, and runs without it.
+    Forbidden,
+    /// Listing an extension kind keeps failing, and the initial sync no longer waits for it.
+    Skipped,
     /// The watch resumed where it ended.
     Resumed,
     /// Listing or watching the kind failed.
@@ -195,10 +200,22 @@ impl ListWatchError {
 pub(super) fn follow<T: SlimObject>(
     client: Client,
     restored: watch::Receiver<u64>,
-) -> impl Stream<Item = (WatchedKind, ListWatchEvent)> + Send {
+) -> impl Stream<Item = (Collection, ListWatchEvent)> + Send {
+    follow_in::<T>(client, restored, None)
+}
+
+/// Like [`follow`], but only in one namespace if it is given.
+pub(super) fn follow_in<T: SlimObject>(
+    client: Client,
+    restored: watch::Receiver<u64>,
+    namespace: Option<Namespace>,
+) -> impl Stream<Item = (Collection, ListWatchEvent)> + Send {
+    let collection = Collection { kind: T::KIND, namespace };
     let begin = ListWatcher::<T> {
         client,
         state: ListWatchState::Begin,
+        paths: collection.paths(),
+        collection,
         path: 0,
         use_streaming_list: true,
         streaming_unsupported: false,
@@ -216,7 +233,7 @@ pub(super) fn follow<T: SlimObject>(
                 event = watcher.step() => break event,
             }
         };
-        Some(((T::KIND, event), (watcher, restored)))
+        Some(((watcher.collection.clone(), event), (watcher, restored)))
     })
 }
 
@@ -225,7 +242,9 @@ type RawWatchStream<T> = BoxStream<'static, kube::Result<WatchEvent<T>>>;
 struct ListWatcher<T> {
     client: Client,
     state: ListWatchState<T>,
-    /// The index into the kind's API paths.
+    collection: Collection,
+    paths: Vec<String>,
+    /// The index into `paths`.
     path: usize,
     /// Whether the next list is a streaming one.
     use_streaming_list: bool,
@@ -305,9 +324,9 @@ impl<T: SlimObject> ListWatcher<T> {
             let state = std::mem::replace(&mut self.state, ListWatchState::Begin);
             if T::KIND.is_extension()
                 && matches!(state, ListWatchState::Begin)
-                && !self.find_extension_kind().await
+                && let Some(absent) = self.find_extension_kind().await
             {
-                return ListWatchEvent::NotServed;
+                return absent;
             }
             let (event, state) = self.advance(state).await;
             self.state = state;
@@ -318,14 +337,14 @@ impl<T: SlimObject> ListWatcher<T> {
         }
     }
 
-    /// Selects the API version of an extension kind. Returns `false` if the agent must run without the kind for now.
-    async fn find_extension_kind(&mut self) -> bool {
+    /// Selects the API version of an extension kind. Returns the event that says why, if the agent must run without the kind for now.
+    async fn find_extension_kind(&mut self) -> Option<ListWatchEvent> {
         if self.error_responses >= MAX_EXTENSION_LIST_ERRORS && !self.was_listed {
             // A broken CRD must not keep the agent from starting. The next failure is reported again.
             self.was_listed = true;
-            return false;
+            return Some(ListWatchEvent::Skipped);
         }
-        match routing::probe(&self.client, T::KIND.paths()).await {
+        match routing::probe(&self.client, &self.paths).await {
             Availability::At(path) => self.path = path,
             Availability::Unknown => {}
             // The agent has objects that it can no longer follow. The list reports that.
@@ -336,10 +355,13 @@ impl<T: SlimObject> ListWatcher<T> {
                     tracing::warn!(resource, "the agent may not list these objects, and runs without them");
                 }
                 self.pause = self.backoffs.absent.next_delay();
-                return false;
+                return Some(match absent {
+                    Availability::Forbidden => ListWatchEvent::Forbidden,
+                    _ => ListWatchEvent::NotServed,
+                });
             }
         }
-        true
+        None
     }
 
     async fn advance(&mut self, state: ListWatchState<T>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
@@ -423,8 +445,12 @@ impl<T: SlimObject> ListWatcher<T> {
     }
 
     async fn page(&mut self, token: Option<String>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
-        let params =
-            ListParams { limit: Some(LIST_PAGE_SIZE), continue_token: token, ..ListParams::default() };
+        let params = ListParams {
+            limit: Some(LIST_PAGE_SIZE),
+            continue_token: token,
+            field_selector: T::KIND.field_selector(),
+            ..ListParams::default()
+        };
         let page = match timeout(PAGE_TIMEOUT, list(self.client.clone(), self.path(), params)).await {
             Ok(Ok(page)) => page,
             Ok(Err(error)) => return self.failed(ListWatchPhase::Paging, ListWatchError::of(&error), None),
@@ -477,9 +503,8 @@ impl<T: SlimObject> ListWatcher<T> {
         (event, ListWatchState::Watching { version, events, began })
     }
 
-    fn path(&self) -> &'static str {
-        let paths = T::KIND.paths();
-        paths[self.path % paths.len()]
+    fn path(&self) -> &str {
+        &self.paths[self.path % self.paths.len()]
     }
 
     /// Handles a failure: reports it if relevant, and schedules the retry.
@@ -556,6 +581,7 @@ async fn watch<T: SlimObject>(
     let params = WatchParams {
         timeout: u32::try_from(WATCH_TIMEOUT.as_secs()).ok(),
         bookmarks: true,
+        field_selector: T::KIND.field_selector(),
         send_initial_events: initial,
         ..WatchParams::default()
     };
@@ -722,7 +748,10 @@ mod tests {
         let mut stream =
             Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), receiver));
         for _ in 0..2 {
-            assert!(matches!(stream.next().await, Some((WatchedKind::Policy, ListWatchEvent::NotServed))));
+            assert!(matches!(
+                stream.next().await,
+                Some((Collection { kind: WatchedKind::Policy, .. }, ListWatchEvent::NotServed))
+            ));
         }
     }
 
@@ -745,8 +774,8 @@ mod tests {
             Box::pin(follow::<partial_object::SlimAccessPolicy>(Client::new(service, "shop"), receiver));
         loop {
             match stream.next().await {
-                Some((WatchedKind::Policy, ListWatchEvent::Listed)) => return,
-                Some((WatchedKind::Policy, ListWatchEvent::ListStarted)) => {}
+                Some((Collection { kind: WatchedKind::Policy, .. }, ListWatchEvent::Listed)) => return,
+                Some((Collection { kind: WatchedKind::Policy, .. }, ListWatchEvent::ListStarted)) => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -757,7 +786,10 @@ mod tests {
         let (restored, receiver) = watch::channel(0);
         let mut stream = Box::pin(follow::<partial_object::SlimService>(server(None), receiver));
         for _ in 0..3 {
-            while !matches!(stream.next().await, Some((WatchedKind::Service, ListWatchEvent::Listed))) {}
+            while !matches!(
+                stream.next().await,
+                Some((Collection { kind: WatchedKind::Service, .. }, ListWatchEvent::Listed))
+            ) {}
             restored.send_modify(|times| *times += 1);
         }
     }

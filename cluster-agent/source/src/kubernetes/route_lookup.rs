@@ -1,6 +1,6 @@
 //! Asks the API server whether a route or a TrafficPolicy exists. The watch cannot tell, because it may lag.
 
-use super::kind::WatchedKind;
+use super::kind::{Collection, WatchedKind};
 use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
@@ -22,9 +22,8 @@ pub enum RouteLookup {
 pub async fn look_up_route(client: &Client, key: &ObjectKey) -> Option<RouteLookup> {
     // Unlike a GET of the object, a list responds with 404 only if the kind is missing.
     let by_name = ListParams::default().fields(&format!("metadata.name={}", key.name));
-    for path in WatchedKind::Route(key.kind).paths() {
-        let (version, resource) = path.rsplit_once('/')?;
-        let collection = Request::new(format!("{version}/namespaces/{}/{resource}", key.namespace));
+    let routes = Collection { kind: WatchedKind::Route(key.kind), namespace: Some(key.namespace.clone()) };
+    for collection in routes.paths().into_iter().map(Request::new) {
         let response = client.send(collection.list_metadata(&by_name).ok()?.map(Into::into)).await.ok()?;
         match response.status().as_u16() {
             200 => {

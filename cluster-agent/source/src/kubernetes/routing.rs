@@ -6,9 +6,7 @@ use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
 use sealane_agent_k8s::API_REQUEST_TIMEOUT;
-use sealane_agent_model::index::{
-    FieldError, FieldErrors, IndexedObject, IndexedRoute, ReferenceGrant, StoredStatus,
-};
+use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, ReferenceGrant, StoredStatus};
 use sealane_route::kind::ObjectKind;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -44,9 +42,7 @@ impl<const KIND: usize> SlimObject for SlimRoute<KIND> {
         let RouteFields { api_version, metadata, spec, status } = self.0;
         let stored =
             StoredStatus { api_version, resource_version: metadata.resource_version.clone(), status };
-        let route =
-            IndexedRoute::reduce(ObjectKind::ALL[KIND], &metadata.into_object_meta(), &spec, Some(stored))?;
-        Ok(route.map(IndexedObject::Route))
+        IndexedObject::of_route(ObjectKind::ALL[KIND], &metadata.into_object_meta(), &spec, Some(stored))
     }
 }
 
@@ -84,9 +80,9 @@ pub(super) enum Availability {
 }
 
 /// Finds the first of `paths` that the API server lists. Reads only the status code, so that a missing kind logs nothing.
-pub(super) async fn probe(client: &Client, paths: &[&str]) -> Availability {
+pub(super) async fn probe(client: &Client, paths: &[String]) -> Availability {
     for (index, path) in paths.iter().enumerate() {
-        let Ok(request) = Request::new(*path).list(&ListParams::default().limit(1)) else { continue };
+        let Ok(request) = Request::new(path).list(&ListParams::default().limit(1)) else { continue };
         let response = timeout(API_REQUEST_TIMEOUT, client.send(request.map(Into::into))).await;
         match response.ok().and_then(Result::ok).map(|response| response.status().as_u16()) {
             Some(200) => return Availability::At(index),

@@ -3,16 +3,18 @@
 use super::MAX_DOCUMENTS;
 use super::encoding;
 use super::mesh::report_injection_annotations;
+use super::secrets::{empty_secret, may_hold_key, without_excerpt};
 use super::split::{ObjectText, entries, json_comment_line, scalar, split_objects, unique_entry};
 use super::yaml::{untyped, yaml};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
 use sealane_agent_model::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
     EndpointsPart, FieldError, FieldErrors, GrantKey, IndexedObject, IndexedObjectKey, IndexedPolicy,
-    IndexedRoute, LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject,
-    PolicyKey, ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey,
+    LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject, PolicyKey,
+    ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey,
     describe_parse_error, invalid_field_path, non_empty, service,
 };
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
@@ -21,6 +23,7 @@ use sealane_route::kind::ObjectKind;
 use sealane_route::object::{GATEWAY_GROUP, ObjectKey};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -58,6 +61,15 @@ pub(super) enum DocumentSubject {
     Named([String; 2]),
     /// The document has no readable name, so it may describe any object.
     Unknown,
+}
+
+impl DocumentSubject {
+    fn may_be_secret(&self) -> bool {
+        match self {
+            Self::Object(key) => matches!(key, IndexedObjectKey::Ingress(..)),
+            Self::Other(_) | Self::Named(_) | Self::Unknown => true,
+        }
+    }
 }
 
 /// The objects that invalid documents may describe. They keep their last valid version.
@@ -155,13 +167,7 @@ pub(super) fn effective_text(
     parts: &BTreeMap<IndexedObjectKey, IndexedObject>,
 ) -> Option<String> {
     let mut output = String::new();
-    let mut keep = |text: &str| {
-        output.push_str("---\n");
-        output.push_str(text.strip_prefix('\n').unwrap_or(text));
-        if !text.ends_with('\n') {
-            output.push('\n');
-        }
-    };
+    let mut keep = |text: &str| push_document(&mut output, text);
     let mut copied = BTreeSet::new();
     for piece in split_objects(text, MAX_DOCUMENTS)? {
         if let ParsedDocument::Valid(part, _) = parse_document(&piece.text, false)
@@ -182,8 +188,46 @@ pub(super) fn effective_text(
     Some(output)
 }
 
+fn push_document(output: &mut String, text: &str) {
+    output.push_str("---\n");
+    output.push_str(text.strip_prefix('\n').unwrap_or(text));
+    if !text.ends_with('\n') {
+        output.push('\n');
+    }
+}
+
+/// A file's text as it may be stored. Each Secret keeps only its name, so that it counts as invalid and not as deleted:
+/// proxies then keep their certificate if the agent starts while the file is damaged.
+pub(super) fn without_keys(text: &str) -> Cow<'_, str> {
+    if !may_hold_key(text) {
+        return text.into();
+    }
+    let mut output = String::new();
+    for piece in split_objects(text, usize::MAX).unwrap_or_default() {
+        let ParsedDocument::Valid(object, _) = parse_document(&piece.text, false) else { continue };
+        if let IndexedObjectKey::Ingress(IngressKind::Secret, name) = object.key() {
+            push_document(&mut output, &empty_secret(&name));
+        } else {
+            push_document(&mut output, &piece.text);
+        }
+    }
+    output.into()
+}
+
 /// Parses one document. In a JSON file, syntax errors are reported as JSON errors.
 pub(super) fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
+    match parse_unredacted(text, is_json) {
+        ParsedDocument::Invalid { about, service, field, reason }
+            if about.may_be_secret() && may_hold_key(text) =>
+        {
+            let FieldError { field, reason } = without_excerpt(text, FieldError { field, reason });
+            ParsedDocument::Invalid { about, service, field, reason }
+        }
+        parsed => parsed,
+    }
+}
+
+fn parse_unredacted(text: &str, is_json: bool) -> ParsedDocument {
     if let Some(reason) = encoding::encoding_error(text) {
         return recover_header(text).unwrap_or_default().invalid_document(FieldError::new("", reason));
     }
@@ -386,8 +430,9 @@ fn parse_object(
         }
         ManifestKind::Route(kind) => {
             let (metadata, spec) = metadata_and_spec(text)?;
-            IndexedRoute::reduce(kind, &metadata, &spec, None)?.map(IndexedObject::Route)
+            IndexedObject::of_route(kind, &metadata, &spec, None)?
         }
+        ManifestKind::Ingress(kind) => reduce_ingress(text, kind)?,
         ManifestKind::Grant => {
             let (metadata, spec) = metadata_and_spec(text)?;
             let (key, grant) = ReferenceGrant::reduce(&metadata, &spec, field_errors)?;
@@ -402,6 +447,16 @@ fn parse_object(
             Some(IndexedObject::ForeignService(key, service))
         }
     })
+}
+
+fn reduce_ingress(text: &str, kind: IngressKind) -> Result<Option<IndexedObject>, FieldError> {
+    // Most Secrets and ConfigMaps are an application's. Their content is not the agent's concern.
+    let is_data = matches!(kind, IngressKind::Secret | IngressKind::ConfigMap);
+    if is_data && !["tls.crt", "tls.key", "ca.crt", "parameters.yaml"].iter().any(|key| text.contains(key)) {
+        return Ok(None);
+    }
+    let whole = untyped(text).map_err(|error| template_error(text).unwrap_or(error))?;
+    Ok(IndexedObject::of_ingress(kind, &whole))
 }
 
 fn reduce_foreign<T>(
@@ -438,16 +493,16 @@ enum ManifestKind {
     Export,
     Policy,
     Route(ObjectKind),
+    Ingress(IngressKind),
     Grant,
     ForeignMesh,
     ForeignService,
 }
 
 /// The core kinds that the agent ignores. Any other unknown core kind is treated as a typo.
-const IGNORED_CORE_KINDS: [&str; 12] = [
+const IGNORED_CORE_KINDS: [&str; 10] = [
     "Binding",
     "ComponentStatus",
-    "ConfigMap",
     "Event",
     "LimitRange",
     "PersistentVolume",
@@ -455,7 +510,6 @@ const IGNORED_CORE_KINDS: [&str; 12] = [
     "PodTemplate",
     "ReplicationController",
     "ResourceQuota",
-    "Secret",
     "ServiceAccount",
 ];
 
@@ -463,7 +517,7 @@ impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
     /// remove an object.
     fn kind(&self) -> Result<Option<ManifestKind>, FieldError> {
-        if let Some(kind) = self.routing_kind() {
+        if let Some(kind) = self.routing_kind().or_else(|| self.ingress_kind().map(ManifestKind::Ingress)) {
             return Ok(Some(kind));
         }
         Ok(Some(match (self.api_version.as_str(), self.kind.as_str()) {
@@ -547,6 +601,16 @@ impl DocumentHeader {
         }
     }
 
+    /// The kind of an object that only Gateways need. Other API groups have a kind Gateway too.
+    fn ingress_kind(&self) -> Option<IngressKind> {
+        let kind = IngressKind::ALL.into_iter().find(|kind| kind.as_str() == self.kind)?;
+        let is_read = match kind {
+            IngressKind::Secret | IngressKind::ConfigMap => self.api_version == "v1",
+            _ => self.api_version.split_once('/').is_some_and(|(group, _)| group == GATEWAY_GROUP),
+        };
+        is_read.then_some(kind)
+    }
+
     /// Whether the kind is that of a route, in any letter case or in the plural.
     fn resembles_route(&self) -> bool {
         let written = self.kind.to_lowercase();
@@ -613,6 +677,11 @@ impl DocumentHeader {
         let name = name.clone();
         if name.is_empty() {
             return None;
+        }
+        if let Some(kind) = self.ingress_kind() {
+            let namespace =
+                if kind == IngressKind::GatewayClass { String::new() } else { namespace()?.to_string() };
+            return Some(IndexedObjectKey::Ingress(kind, ObjectName { namespace, name }));
         }
         match self.kind.as_str() {
             _ if self.resembles_policy() => {

@@ -1,7 +1,8 @@
 //! Backups of each manifest's effective content, in the agent's state directory. An agent that starts while a file is
-//! invalid continues from its backup.
+//! invalid continues from its backup. Private keys are left out.
 
 use super::MAX_MANIFEST_BYTES;
+use super::documents::without_keys;
 use super::scan::list;
 use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file;
@@ -42,8 +43,8 @@ impl ManifestBackups {
     /// Writes and deletes the pending backups.
     pub(super) fn write(&self, pending: &PendingBackups) {
         for (name, text) in pending {
-            let written = match text {
-                Some(text) if self.text(name).as_ref() == Some(text) => Ok(()),
+            let written = match text.as_deref().map(without_keys).as_deref() {
+                Some(text) if self.text(name).as_deref() == Some(text) => Ok(()),
                 Some(text) => self.put(name, text),
                 None => self.forget(name),
             };

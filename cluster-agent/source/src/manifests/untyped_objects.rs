@@ -3,7 +3,7 @@
 use super::documents::template_error;
 use super::locate::FieldLines;
 use super::split::{ObjectText, json_comment_line, split_objects};
-use super::yaml::untyped;
+use super::yaml::{parser_line, untyped};
 use super::{MAX_DOCUMENTS, documents, encoding};
 use sealane_agent_model::index::FieldError;
 use serde_json::Value;
@@ -101,10 +101,4 @@ impl UntypedObject<'_> {
         };
         (piece.lines + line, FieldError { field, reason })
     }
-}
-
-/// The line that a syntax or encoding error states.
-fn parser_line(reason: &str) -> Option<usize> {
-    let rest = reason.strip_prefix("line ").or_else(|| Some(reason.rsplit_once("(line ")?.1))?;
-    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }

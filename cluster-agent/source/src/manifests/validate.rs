@@ -1,6 +1,8 @@
 //! Checks a file's Sealane objects and routes with the agent's parsers and route compiler, for `sealane validate`. It
 //! needs no cluster, so it does not check what a reference points to.
 
+mod gateways;
+
 use super::documents::{ParsedDocument, parse_document};
 use super::untyped_objects::ManifestText;
 use super::yaml::untyped;
@@ -60,9 +62,11 @@ pub fn validate(path: &Path, bytes: Vec<u8>, extra: ExtraCheck) -> Result<Vec<Va
     let text = ManifestText::decode(bytes);
     let objects = text.objects()?;
     let (mut validated, mut routes, mut definitions) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    for (at, object) in objects.iter().enumerate() {
+    let documents: Vec<_> = objects.iter().map(|object| parse_document(object.text(), is_json)).collect();
+    let gateways = gateways::FileGateways::of(&documents);
+    for (at, (object, parsed)) in objects.iter().zip(documents).enumerate() {
         let whole: Value = untyped(object.text()).unwrap_or_default();
-        let parsed = parse_document(object.text(), is_json);
+        let parsed = gateways.check(parsed);
         if let ParsedDocument::Valid(IndexedObject::Route(route), _) = &parsed {
             routes.insert(route.object.meta.key.to_string(), (at, route.object.clone()));
         }
@@ -131,8 +135,14 @@ fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<Fie
     }
     match parsed {
         ParsedDocument::Invalid { field, reason, .. } => Some(vec![FieldError { field, reason }]),
-        ParsedDocument::Valid(IndexedObject::Route(route), _) => {
+        ParsedDocument::Valid(
+            IndexedObject::Route(route) | IndexedObject::GatewayRoute(route),
+            of_gateways,
+        ) => {
             let mut errors = [header_mistakes(whole), route_errors(&route.object)].concat();
+            if errors.is_empty() {
+                errors = of_gateways;
+            }
             if errors.is_empty() && route.object.meta.key.kind == ObjectKind::TrafficPolicy {
                 errors = empty_fields(&whole["spec"], "spec");
             }

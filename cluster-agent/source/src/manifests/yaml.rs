@@ -28,6 +28,12 @@ fn parse<T: DeserializeOwned>(text: &str, options: serde_saphyr::Options) -> Res
     })
 }
 
+/// The line that a syntax or encoding error states.
+pub(super) fn parser_line(reason: &str) -> Option<usize> {
+    let rest = reason.strip_prefix("line ").or_else(|| Some(reason.rsplit_once("(line ")?.1))?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+}
+
 /// Resource limits that no legitimate document reaches. They stop alias expansion attacks.
 fn options() -> serde_saphyr::Options {
     let budget = serde_saphyr::budget! {

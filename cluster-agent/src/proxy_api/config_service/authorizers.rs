@@ -5,7 +5,7 @@
 use super::{ConfigService, ConnectedProxy};
 use futures::future::select_all;
 use sealane_agent_model::mesh::authorizer_services;
-use sealane_agent_model::proxy_config::{ProxyConfigRole, SentRules, SharedProxyConfig};
+use sealane_agent_model::proxy_config::{SentRules, SharedProxyConfig};
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
@@ -44,12 +44,8 @@ impl<'a> AuthorizerSubscriber<'a> {
 
     fn read_services(&mut self) {
         self.changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let pod = match &self.proxy.role {
-            ProxyConfigRole::Sidecar(pod) => pod.as_ref(),
-            ProxyConfigRole::Gateway => None,
-        };
         let index = self.agent.index.read().unwrap_or_else(PoisonError::into_inner);
-        let services = authorizer_services(&index, &self.agent.own, pod, &self.named);
+        let services = authorizer_services(&index, &self.agent.own, self.proxy.role.pod(), &self.named);
         self.is_unsent |= services != self.services;
         self.services = services;
     }

@@ -117,6 +117,8 @@ impl ConfigServiceFixture {
         };
         let (subscriptions, key_sets) = (SubscriptionRegistry::default(), KeySetChannels::default());
         let config = ConfigService {
+            ingress: watch::channel(None).1,
+            ingress_versions: watch::Sender::default().subscribe(),
             own: Arc::new(own),
             common: common.subscribe(),
             origins: origins.subscribe(),

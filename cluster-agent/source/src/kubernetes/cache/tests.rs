@@ -48,7 +48,7 @@ fn on(
 
 /// A synced state with the namespaces a and b, and no other objects.
 fn known() -> KubernetesSourceState {
-    let mut core = KubernetesSourceState::default();
+    let mut core = KubernetesSourceState::new(Vec::new());
     for kind in WatchedKind::ALL {
         core.on(kind, ListWatchEvent::ListStarted);
         if kind == WatchedKind::Namespace {
@@ -63,7 +63,7 @@ fn known() -> KubernetesSourceState {
 
 #[test]
 fn sync_completes_when_every_kind_was_listed() {
-    let mut core = KubernetesSourceState::default();
+    let mut core = KubernetesSourceState::new(Vec::new());
     for kind in WatchedKind::ALL {
         assert_eq!(core.drain_events(), []);
         core.on(kind, ListWatchEvent::ListStarted);
@@ -77,7 +77,7 @@ fn sync_completes_when_every_kind_was_listed() {
 
 #[test]
 fn unserved_kind_does_not_block_sync() {
-    let mut core = KubernetesSourceState::default();
+    let mut core = KubernetesSourceState::new(Vec::new());
     for kind in WatchedKind::ALL {
         core.on(
             kind,

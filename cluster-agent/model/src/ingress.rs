@@ -1,0 +1,8 @@
+//! The cluster's Gateways: their translation, and what each ingress proxy has received of it. Pure.
+
+mod facts;
+mod sent;
+mod state;
+
+pub use sent::SentIngress;
+pub use state::{IngressState, IngressStateBuilder};

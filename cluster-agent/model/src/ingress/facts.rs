@@ -1,0 +1,52 @@
+//! Answers a translation's questions about the cluster and its imports.
+
+use crate::index::ClusterIndex;
+use crate::proxy_config::OutboundService;
+use crate::shared_map::SharedMap;
+use sealane_agent_ingress::inputs::{ClusterFacts, CrossNamespaceRef};
+use sealane_core::model::service::{Port, ServiceKind};
+use sealane_core::name::{Namespace, ServiceKey};
+use sealane_route::object::{RoutingObject, Target, TargetKind};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) type Imports = SharedMap<ServiceKey, OutboundService>;
+
+pub(super) struct IndexFacts<'a> {
+    pub(super) index: &'a ClusterIndex,
+    pub(super) imports: &'a Imports,
+}
+
+/// The ports of an import. A ForeignService is not a ServiceImport.
+pub(super) fn import_ports<'a>(imports: &'a Imports, service: &ServiceKey) -> Option<&'a [Port]> {
+    Some(&imports.get(service).filter(|outbound| outbound.foreign.is_none())?.import.ports)
+}
+
+impl ClusterFacts for IndexFacts<'_> {
+    fn routes(&self) -> Vec<Arc<RoutingObject>> {
+        let routes = self.index.ingress.routes.values().map(|route| &route.object);
+        routes.filter(|route| !route.gateway_parents.is_empty()).cloned().collect()
+    }
+
+    fn namespace_labels(&self, namespace: &str) -> BTreeMap<String, String> {
+        let found = Namespace::parse(namespace).ok().and_then(|name| self.index.namespaces.get(&name));
+        let mut labels = found.map(|found| found.labels.clone()).unwrap_or_default();
+        labels.insert("kubernetes.io/metadata.name".to_owned(), namespace.to_owned());
+        labels
+    }
+
+    fn is_granted(&self, reference: CrossNamespaceRef<'_>) -> bool {
+        self.index.routing.permits(reference)
+    }
+
+    fn ports(&self, backend: &Target) -> Option<&[Port]> {
+        match backend.kind {
+            TargetKind::Import => import_ports(self.imports, &backend.service),
+            TargetKind::Service => {
+                let facts = &self.index.services.get(&backend.service)?.facts;
+                // An ExternalName Service has no endpoints, so none of its ports can be a backend.
+                Some(if facts.kind == ServiceKind::ExternalName { &[] } else { &facts.ports })
+            }
+        }
+    }
+}

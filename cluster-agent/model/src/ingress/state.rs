@@ -1,0 +1,74 @@
+//! Keeps the translation of the cluster's Gateways up to date.
+
+use super::facts::{Imports, IndexFacts, import_ports};
+use crate::index::{ClusterIndex, IndexedRoute, IngressSync, IngressVersions};
+use crate::proxy_config::SharedProxyConfig;
+use crate::shared_map::{self, SharedMap};
+use sealane_agent_ingress::Translator;
+use sealane_agent_ingress::inputs::IngressOptions;
+use sealane_agent_ingress::objects::IngressObjects;
+use sealane_agent_ingress::output::Translation;
+use sealane_core::name::Namespace;
+use sealane_route::object::ObjectKey;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A translation, with the objects that it was made from.
+#[derive(Debug, Clone)]
+pub struct IngressState {
+    /// The Gateways' configuration, and the status that the objects should have.
+    pub translation: Translation,
+    /// Gateways and the other kinds that only they need.
+    pub objects: IngressObjects,
+    /// The routes that have a Gateway or a ListenerSet as a parent, or still have a status for one.
+    pub routes: SharedMap<ObjectKey, IndexedRoute>,
+    /// The agent's settings.
+    pub options: IngressOptions,
+    /// The namespaces whose Secrets or ConfigMaps the agent may not list. The translation of their Gateways must not be applied.
+    pub forbidden: BTreeSet<Namespace>,
+}
+
+/// Builds each next [`IngressState`].
+#[derive(Debug)]
+pub struct IngressStateBuilder {
+    options: IngressOptions,
+    translator: Translator,
+    versions: IngressVersions,
+    imports: Imports,
+    last: Option<Arc<IngressState>>,
+}
+
+impl IngressStateBuilder {
+    /// A builder that has translated nothing yet.
+    #[must_use]
+    pub fn new(options: IngressOptions) -> Self {
+        let (translator, versions, imports) = Default::default();
+        IngressStateBuilder { options, translator, versions, imports, last: None }
+    }
+
+    /// The next state; `None` if no input has changed, or a first list is still missing.
+    pub fn update(&mut self, index: &ClusterIndex, config: &SharedProxyConfig) -> Option<Arc<IngressState>> {
+        let (ingress, imports) = (&index.ingress, &config.outbound);
+        let forbidden = match ingress.sync() {
+            IngressSync::Disabled | IngressSync::Listing => return None,
+            IngressSync::Forbidden(namespaces) => namespaces.clone(),
+            IngressSync::Complete => BTreeSet::new(),
+        };
+        let old_imports = std::mem::replace(&mut self.imports, imports.clone());
+        let old = std::mem::replace(&mut self.versions, ingress.versions());
+        let has_same_ports = |service| import_ports(&old_imports, service) == import_ports(imports, service);
+        let is_current = old.inputs == self.versions.inputs
+            && shared_map::changed(&old_imports, imports).all(has_same_ports);
+        let translation = match self.last.as_ref().filter(|_| is_current) {
+            Some(_) if old.stored == self.versions.stored => return None,
+            Some(last) => last.translation.clone(),
+            None => {
+                self.translator.translate(&ingress.objects, &IndexFacts { index, imports }, &self.options)
+            }
+        };
+        let (objects, routes, options) =
+            (ingress.objects.clone(), ingress.routes.clone(), self.options.clone());
+        self.last = Some(Arc::new(IngressState { translation, objects, routes, options, forbidden }));
+        self.last.clone()
+    }
+}

@@ -1,0 +1,114 @@
+//! Checks a file's Gateways with the agent's translation.
+//!
+//! Only a Gateway names its class. So another object is checked only if the file shows that it belongs to a Gateway of Sealane.
+
+use crate::manifests::documents::ParsedDocument;
+use sealane_agent_ingress::inputs::{
+    ClusterFacts, CrossNamespaceRef, IngressKind, IngressNamespaces, IngressOptions,
+};
+use sealane_agent_ingress::output::Translation;
+use sealane_agent_ingress::{IngressObject, IngressObjects, Translator};
+use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject};
+use sealane_core::model::service::Port;
+use sealane_route::compile::RouteCondition;
+use sealane_route::object::{RoutingObject, Target};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The reasons of conditions that no object in another file can correct.
+const CERTAIN_REASONS: [&str; 9] = [
+    "Invalid",
+    "UnsupportedAddress",
+    "UnsupportedProtocol",
+    "UnsupportedValue",
+    "PortUnavailable",
+    "HostnameConflict",
+    "ProtocolConflict",
+    "InvalidRouteKinds",
+    "NoMatchingListenerHostname",
+];
+
+/// The routes of a file, in a cluster that permits every reference.
+struct FileFacts(Vec<Arc<RoutingObject>>);
+
+impl ClusterFacts for FileFacts {
+    fn routes(&self) -> Vec<Arc<RoutingObject>> {
+        self.0.clone()
+    }
+
+    fn namespace_labels(&self, namespace: &str) -> BTreeMap<String, String> {
+        [("kubernetes.io/metadata.name".to_owned(), namespace.to_owned())].into()
+    }
+
+    fn is_granted(&self, _: CrossNamespaceRef<'_>) -> bool {
+        true
+    }
+
+    fn ports(&self, _: &Target) -> Option<&[Port]> {
+        None
+    }
+}
+
+/// The translation of one file's objects.
+pub(super) struct FileGateways(Translation);
+
+impl FileGateways {
+    pub(super) fn of(documents: &[ParsedDocument]) -> Self {
+        let (mut objects, mut routes) = (IngressObjects::default(), Vec::new());
+        for document in documents {
+            match document {
+                ParsedDocument::Valid(IndexedObject::Ingress(object), _) => drop(objects.set(object.clone())),
+                ParsedDocument::Valid(
+                    IndexedObject::Route(route) | IndexedObject::GatewayRoute(route),
+                    _,
+                ) => routes.push(route.object.clone()),
+                _ => {}
+            }
+        }
+        let options = IngressOptions { namespaces: IngressNamespaces::All, own_namespace: None };
+        Self(Translator::default().translate(&objects, &FileFacts(routes), &options))
+    }
+
+    /// Adds the translation's errors to a document. An object that may be another controller's becomes ignored.
+    pub(super) fn check(&self, document: ParsedDocument) -> ParsedDocument {
+        let ParsedDocument::Valid(object, errors) = document else { return document };
+        let errors = match &object {
+            IndexedObject::Ingress(object) => self.object_errors(object),
+            IndexedObject::GatewayRoute(route) => self.route_errors(&route.object),
+            IndexedObject::Route(route) => self.route_errors(&route.object).or(Some(errors)),
+            _ => Some(errors),
+        };
+        errors.map_or(ParsedDocument::Ignored { kind: String::new() }, |errors| {
+            ParsedDocument::Valid(object, errors)
+        })
+    }
+
+    fn object_errors(&self, object: &IngressObject) -> Option<FieldErrors> {
+        let invalid = object.error().map(|error| vec![FieldError::new(&error.field, &error.reason)]);
+        let Some(status) = self.0.statuses.get(&(object.kind, object.name.clone())) else {
+            let has_no_class = !matches!(
+                object.kind,
+                IngressKind::GatewayClass | IngressKind::Gateway | IngressKind::ListenerSet
+            );
+            return (has_no_class && !self.0.statuses.is_empty()).then(|| invalid.unwrap_or_default());
+        };
+        let listeners = status.listeners.iter().enumerate();
+        let listeners = listeners
+            .filter_map(|(at, listener)| first_error(&format!("spec.listeners[{at}]"), &listener.conditions));
+        Some(invalid.unwrap_or_else(|| {
+            first_error("spec", &status.conditions).into_iter().chain(listeners).collect()
+        }))
+    }
+
+    fn route_errors(&self, route: &RoutingObject) -> Option<FieldErrors> {
+        let parents = &self.0.routes.get(&route.meta.key)?.parents;
+        Some(parents.iter().filter_map(|parent| first_error("spec.parentRefs", &parent.conditions)).collect())
+    }
+}
+
+fn first_error(field: &str, conditions: &[RouteCondition]) -> Option<FieldError> {
+    // `Programmed` only follows from the other conditions.
+    let mut causes = conditions.iter().filter(|condition| condition.kind != "Programmed");
+    let condition = causes.find(|condition| CERTAIN_REASONS.contains(&condition.reason))?;
+    Some(FieldError::new(field, &condition.message))
+}

@@ -1,0 +1,99 @@
+//! Sends an ingress proxy its Gateway.
+//!
+//! Invariant: nothing is sent from incomplete lists. Until then, the proxy serves the configuration that it has.
+
+use super::role::namespace_of;
+use super::{ConfigService, ConnectedProxy};
+use prost::Message;
+use sealane_agent_model::index::IngressVersions;
+use sealane_agent_model::ingress::{IngressState, SentIngress};
+use sealane_agent_model::proxy_config::{ProxyConfigRole, SharedProxyConfig};
+use sealane_agent_model::sent_routes::SentRoutes;
+use sealane_core::name::{Namespace, PodKey};
+use sealane_proto::agent::v1 as wire;
+use sealane_runtime::watch_ext::next_change;
+use std::sync::{Arc, PoisonError};
+use tokio::sync::watch;
+use tonic::Status as Refusal;
+
+/// The size of the largest message that a proxy reads.
+const MAX_DELTA_MIB: usize = 64;
+
+/// The Gateway of one configuration stream. It is empty for the other roles.
+pub(super) struct GatewaySubscriber<'a>(Option<Box<Subscription<'a>>>);
+
+struct Subscription<'a> {
+    agent: &'a ConfigService,
+    namespace: Namespace,
+    state: watch::Receiver<Option<Arc<IngressState>>>,
+    versions: watch::Receiver<IngressVersions>,
+    sent: SentIngress,
+}
+
+impl<'a> GatewaySubscriber<'a> {
+    /// For an ingress, waits for the first translation.
+    pub(super) async fn start(agent: &'a ConfigService, proxy: &ConnectedProxy) -> Self {
+        let (ProxyConfigRole::Ingress { gateway, pod }, Some(namespace)) =
+            (&proxy.role, namespace_of(&proxy.spiffe_id))
+        else {
+            return Self(None);
+        };
+        let (mut state, versions) = (agent.ingress.clone(), agent.ingress_versions.clone());
+        while state.borrow_and_update().is_none() {
+            next_change(&mut state).await;
+        }
+        let pod = pod.clone().unwrap_or_else(|| PodKey { namespace: namespace.clone(), name: "".into() });
+        let sent = SentIngress::new(gateway.clone(), pod);
+        Self(Some(Box::new(Subscription { agent, namespace, state, versions, sent })))
+    }
+
+    /// The latest translation.
+    pub(super) fn translation(&mut self) -> Option<Arc<IngressState>> {
+        let subscription = self.0.as_mut()?;
+        subscription.versions.mark_unchanged();
+        subscription.state.borrow_and_update().clone()
+    }
+
+    /// The changes of the Gateway. Tells `items` which imports must be in the same delta.
+    pub(super) fn next_delta(
+        &mut self,
+        state: Option<&IngressState>,
+        items: &mut SentRoutes,
+        now: &SharedProxyConfig,
+    ) -> Result<Option<wire::IngressDelta>, Refusal> {
+        let Some((Subscription { agent, namespace, sent, .. }, state)) = self.0.as_deref_mut().zip(state)
+        else {
+            return Ok(None);
+        };
+        if state.forbidden.contains(&*namespace) {
+            return Err(Refusal::unavailable(format!(
+                "the agent may not list the Secrets and ConfigMaps of the namespace {namespace}: restore its Role there"
+            )));
+        }
+        let index = agent.index.read().unwrap_or_else(PoisonError::into_inner);
+        let delta = sent.next_delta(&state.translation, &index, &agent.own, &now.routes);
+        items.set_ingress_imports(sent.imports());
+        Ok(delta)
+    }
+
+    /// Waits until the Gateway or the endpoints of its backends may have changed.
+    pub(super) async fn changed(&mut self) {
+        let Some(Subscription { state, versions, .. }) = self.0.as_deref_mut() else {
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            () = next_change(state) => {}
+            () = next_change(versions) => {}
+        }
+    }
+}
+
+/// Refuses a delta that an ingress could not read.
+pub(super) fn check_size(delta: &wire::ProxyDelta) -> Result<(), Refusal> {
+    if delta.ingress.is_some() && delta.encoded_len() > MAX_DELTA_MIB << 20 {
+        return Err(Refusal::resource_exhausted(format!(
+            "the Gateway's configuration is larger than {MAX_DELTA_MIB} MiB: move some routes to another Gateway"
+        )));
+    }
+    Ok(())
+}
