@@ -19,9 +19,10 @@ use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
 use crate::listen::app_health;
 use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
+use crate::listen::port_listeners;
 use crate::outbound::{capture, listeners, syn_check};
 use crate::role::gateway::gateway_port::GatewayPortServer;
-use crate::role::gateway::port_listeners;
+use crate::role::ingress::IngressServer;
 use crate::role::{gateway, sidecar};
 use crate::session::memory_budget;
 use crate::supervisor::SupervisorLink;
@@ -144,8 +145,8 @@ impl ShutdownSignals {
 #[derive(Debug)]
 pub(crate) struct BackgroundTasks {
     tasks: Vec<tokio::task::JoinHandle<()>>,
-    /// The lock on the state directory.
-    _directory: Option<FileLock>,
+    /// The locks on the state directory and the key directory.
+    _directories: Vec<FileLock>,
 }
 
 impl BackgroundTasks {
@@ -184,12 +185,14 @@ impl Drop for BackgroundTasks {
 struct ProxyListeners {
     admin: TcpListener,
     probes: Option<TcpListener>,
+    health: Option<TcpListener>,
     traffic: TrafficListeners,
 }
 
 /// The listeners for peers and applications.
 struct TrafficListeners {
-    inbound: TcpListener,
+    /// The port for other proxies. An ingress has none.
+    inbound: Option<TcpListener>,
     outbound: Vec<(TcpListener, crate::config::snapshot::ImportPort)>,
     capture: Option<TcpListener>,
     capture_inbound: Option<TcpListener>,
@@ -203,10 +206,10 @@ impl ProxyListeners {
             return Ok((Self::bind(args)?, None));
         }
         let (supervisor, [inbound, capture, capture_inbound, admin]) = SupervisorLink::open().await?;
-        let (capture, capture_inbound) = (Some(capture), Some(capture_inbound));
+        let (inbound, capture, capture_inbound) = (Some(inbound), Some(capture), Some(capture_inbound));
         let traffic =
             TrafficListeners { inbound, outbound: Vec::new(), capture, capture_inbound, workload_api: None };
-        Ok((ProxyListeners { admin, probes: None, traffic }, Some(Arc::new(supervisor))))
+        Ok((ProxyListeners { admin, probes: None, health: None, traffic }, Some(Arc::new(supervisor))))
     }
 
     fn bind(args: &Args) -> anyhow::Result<Self> {
@@ -215,23 +218,30 @@ impl ProxyListeners {
         };
         let outbound = args.outbound.iter().map(|e| Ok((at("--outbound", e.listen)?, e.import.clone())));
         let admin = at("--admin", args.admin)?;
-        let probes = args.probe_port.map(|port| SocketAddr::new(args.inbound.ip(), port));
+        let probes = args.probe_port.map(|port| SocketAddr::new(args.listen_ip(), port));
         let probes = probes.map(|address| at("--probe-port", address)).transpose()?;
         let traffic = TrafficListeners {
-            inbound: at("--inbound", args.inbound)?,
+            inbound: args.inbound.map(|address| at("--inbound", address)).transpose()?,
             outbound: outbound.collect::<anyhow::Result<_>>()?,
             capture: args.capture.map(|address| at("--capture", address)).transpose()?,
             capture_inbound: args.capture_inbound.map(|a| at("--capture-inbound", a)).transpose()?,
             workload_api: args.workload_api.as_deref().map(workload_api::bind).transpose()?,
         };
-        Ok(ProxyListeners { admin, probes, traffic })
+        let health = args.health_listen.map(|address| at("--health-listen", address)).transpose()?;
+        Ok(ProxyListeners { admin, probes, health, traffic })
     }
 
     fn own_addresses(&self, advertise: Option<SocketAddr>) -> std::io::Result<Vec<SocketAddr>> {
         let TrafficListeners { inbound, outbound, capture, capture_inbound, .. } = &self.traffic;
         let probes = self.probes.as_ref();
-        let listeners =
-            [Some(&self.admin), probes, Some(inbound), capture.as_ref(), capture_inbound.as_ref()];
+        let listeners = [
+            Some(&self.admin),
+            probes,
+            self.health.as_ref(),
+            inbound.as_ref(),
+            capture.as_ref(),
+            capture_inbound.as_ref(),
+        ];
         let all = listeners.into_iter().flatten().chain(outbound.iter().map(|(listener, _)| listener));
         all.map(TcpListener::local_addr).chain(advertise.map(Ok)).collect()
     }
@@ -251,7 +261,7 @@ impl TrafficListeners {
             let limiter = ConnectionLimiter::new(limits(args).for_gateway_ports());
             let port_server =
                 GatewayPortServer::new(Arc::clone(context), limiter, Arc::clone(&delegated_certs));
-            background.spawn(port_listeners::serve(port_server, args.inbound.ip()));
+            background.spawn(port_listeners::serve(port_server, args.listen_ip()));
             background.spawn(delegated_certs.run_eviction());
         }
         for (listener, import) in self.outbound {
@@ -284,6 +294,8 @@ impl TrafficListeners {
             }
         }
         let (context, role, limits) = (Arc::clone(context), args.role, limits(args));
+        let public_ports = (role == Role::Ingress)
+            .then(|| port_listeners::serve(IngressServer::new(Arc::clone(&context)), args.listen_ip()));
         background.spawn(async move {
             if !initial_sync::wait(sync_state).await {
                 tracing::warn!(
@@ -293,15 +305,20 @@ impl TrafficListeners {
             // Use separate connection limiters, so that plaintext callers cannot use up the slots of callers with a proxy.
             let limiter = || ConnectionLimiter::new(limits.clone());
             let mtls = async {
-                match role {
-                    Role::Sidecar => sidecar::serve(Arc::clone(&context), limiter(), self.inbound).await,
-                    Role::Gateway => gateway::serve(Arc::clone(&context), limiter(), self.inbound).await,
+                match (role, self.inbound) {
+                    (Role::Sidecar, Some(port)) => {
+                        sidecar::serve(Arc::clone(&context), limiter(), port).await
+                    }
+                    (Role::Gateway, Some(port)) => {
+                        gateway::serve(Arc::clone(&context), limiter(), port).await
+                    }
+                    (Role::Ingress, _) | (_, None) => {}
                 }
             };
             let plaintext = self
                 .capture_inbound
                 .map(|listener| inbound_capture::serve(Arc::clone(&context), limiter(), listener));
-            tokio::join!(mtls, OptionFuture::from(plaintext));
+            tokio::join!(mtls, OptionFuture::from(plaintext), OptionFuture::from(public_ports));
         });
     }
 }
@@ -312,8 +329,7 @@ async fn export_spans(context: Arc<ProxyContext>) {
 
 /// Starts all listeners and tasks, and returns once the proxy is serving.
 async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
-    let directory = args.dir.as_deref().map(lock_state_dir).transpose()?;
-    let mut background = BackgroundTasks { tasks: Vec::new(), _directory: directory };
+    let mut background = BackgroundTasks { tasks: Vec::new(), _directories: lock_directories(&args)? };
     warn_without_pod(&args);
     let (listeners, supervisor) = ProxyListeners::open(&args).await?;
     if let Some(supervisor) = &supervisor {
@@ -332,6 +348,9 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     tracing::info!(address = %admin_address, "admin listener started");
     let admin = admin::serve(Arc::clone(&admin_state), listeners.admin, admin_proxy_header(&args));
     background.spawn_listener(&args, &drain, admin);
+    if let Some(listener) = listeners.health {
+        background.spawn(admin::health::serve(Arc::clone(&admin_state), listener));
+    }
     if let Some(listener) = listeners.probes {
         // Serve the application's health probes before the proxy has an identity, because the application's health does not
         // depend on it.
@@ -339,11 +358,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     }
 
     let mark = socket_mark(&args);
-    let (token, directory, agent) = (args.token_file.clone(), args.dir.clone(), args.agent.clone());
-    let wait_reason = admin_state.wait_reason.clone();
-    let (pod, wait) = (args.pod_files(), args.wait_for_token);
-    let sources = IdentitySources { pod, token, wait, directory, agent, mark, wait_reason };
-    let identity_manager = IdentityManager::obtain(sources).await?;
+    let identity_manager = IdentityManager::obtain(identity_sources(&args, mark, &admin_state)).await?;
     args.check_identity(&identity_manager.identity.current().spiffe_id)?;
     let context = Arc::new(ProxyContext {
         current: SharedConfig::new(),
@@ -365,7 +380,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         identity_header_ports: args.identity_header_ports.clone(),
         supervisor,
     });
-    let inbound_address = listeners.traffic.inbound.local_addr()?;
+    let inbound_address = listeners.traffic.inbound.as_ref().map(TcpListener::local_addr).transpose()?;
     let discovery = discovery_client(&args, &context, &identity_manager, inbound_address);
     let (results, probed) = mpsc::channel(PROBE_RESULT_QUEUE_LEN);
     background.spawn(identity_manager.run_renewal(metrics, discovery.welcomed()));
@@ -378,7 +393,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     if args.probe || args.role == Role::Gateway {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }
-    wait_configured(&context.current, args.mesh, &admin_state).await;
+    wait_configured(&context.current, &args, &admin_state).await;
     listeners.traffic.open(&mut background, &context, &args, context.delegated_certs.clone(), sync_state);
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
@@ -388,8 +403,20 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         background.spawn(syn_check::serve(Arc::clone(&context)));
         supervisor.set_ready();
     }
-    tracing::info!(role = %args.role.as_str(), inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
+    tracing::info!(role = %args.role.as_str(), inbound = inbound_address.map(tracing::field::display), admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+fn identity_sources(args: &Args, mark: Option<u32>, admin: &admin::ProxyAdminState) -> IdentitySources {
+    IdentitySources {
+        pod: args.pod_files(),
+        token: args.token_file.clone(),
+        wait: args.wait_for_token,
+        directory: args.dir.clone(),
+        agent: args.agent.clone(),
+        mark,
+        wait_reason: admin.wait_reason.clone(),
+    }
 }
 
 /// Creates the client of the agent, and applies the saved configuration.
@@ -397,7 +424,7 @@ fn discovery_client(
     args: &Args,
     context: &Arc<ProxyContext>,
     identity_manager: &IdentityManager,
-    inbound_address: SocketAddr,
+    inbound_address: Option<SocketAddr>,
 ) -> DiscoveryClient {
     let mut discovery = DiscoveryClient::new(
         identity_manager.channel(),
@@ -405,7 +432,10 @@ fn discovery_client(
         SnapshotBuilder::new(identity_manager.identity.clone()),
         Arc::clone(&context.current),
         Arc::clone(&context.metrics),
-        args.dir.as_deref().map(ConfigStore::new),
+        args.key_dir
+            .as_deref()
+            .map(ConfigStore::with_keys)
+            .or_else(|| args.dir.as_deref().map(ConfigStore::new)),
     );
     discovery.set_app_ports(InboundCapture::new(args.capture_inbound, &args.capture_inbound_ports));
     discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context)));
@@ -428,10 +458,11 @@ fn socket_mark(args: &Args) -> Option<u32> {
 }
 
 /// Waits for the first configuration, saved or from the agent. The proxy accepts no connection before it.
-async fn wait_configured(config: &SharedConfig, requires_mesh: bool, admin: &admin::ProxyAdminState) {
+async fn wait_configured(config: &SharedConfig, args: &Args, admin: &admin::ProxyAdminState) {
     let mut changes = config.changes();
     while !config.load().configured() && changes.changed().await.is_ok() {}
-    if requires_mesh && config.load().mesh.is_none() {
+    while args.role == Role::Ingress && config.load().ingress.is_none() && changes.changed().await.is_ok() {}
+    if args.mesh && config.load().mesh.is_none() {
         tracing::warn!("{}", admin::AWAITS_MESH);
         admin.awaits_mesh.store(true, Ordering::Relaxed);
         while config.load().mesh.is_none() && changes.changed().await.is_ok() {}
@@ -475,16 +506,18 @@ fn limits(args: &Args) -> ListenerLimits {
     }
 }
 
-fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
+fn hello(args: &Args, inbound: Option<SocketAddr>) -> wire::ProxyHello {
     let role = match args.role {
         Role::Sidecar => wire::Role::Sidecar,
         Role::Gateway => wire::Role::Gateway,
+        Role::Ingress => wire::Role::Ingress,
     };
     let pod = args.pod.as_ref();
     let mut hello = sealane_proto::hello::hello(None);
-    hello.features.push(match args.role {
-        Role::Sidecar => sealane_proto::hello::FEATURE_LOCAL_CALLS.to_owned(),
-        Role::Gateway => sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned(),
+    hello.features.extend(match args.role {
+        Role::Sidecar => Some(sealane_proto::hello::FEATURE_LOCAL_CALLS.to_owned()),
+        Role::Gateway => Some(sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned()),
+        Role::Ingress => None,
     });
     hello.features.extend(sealane_proto::required_features::SUPPORTED.map(str::to_owned));
     hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
@@ -499,19 +532,28 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
         role: role.into(),
         pod_namespace: pod.map(|p| p.namespace.to_string()).unwrap_or_default(),
         pod_name: pod.map(|p| p.name.clone()).unwrap_or_default(),
-        inbound_address: args.advertise.unwrap_or(inbound).to_string(),
+        inbound_address: args.advertise.or(inbound).map(|address| address.to_string()).unwrap_or_default(),
+        ingress_gateway: args.gateway.clone().unwrap_or_default(),
         local_subscriptions: Vec::new(),
     }
 }
 
-/// Creates the state directory if needed, and locks it.
-fn lock_state_dir(directory: &Path) -> anyhow::Result<FileLock> {
+fn lock_directories(args: &Args) -> anyhow::Result<Vec<FileLock>> {
+    if args.key_dir.is_some() && args.key_dir == args.dir {
+        bail!("--key-dir must differ from --dir: use a directory in memory, such as one in /run");
+    }
+    let directories = [("--dir", &args.dir), ("--key-dir", &args.key_dir)].into_iter();
+    directories.filter_map(|(flag, path)| Some(lock_directory(flag, path.as_deref()?))).collect()
+}
+
+/// Creates a directory if needed, and locks it.
+fn lock_directory(flag: &'static str, directory: &Path) -> anyhow::Result<FileLock> {
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
-    file::lock(directory).context("--dir")
+    file::lock(directory).context(flag)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The proxy: the data plane for sidecars and gateways, with end-to-end mTLS.
+//! The proxy: the data plane for sidecars, gateways and ingresses, with end-to-end mTLS.
 //!
 //! Invariants: plaintext never leaves the host. Decisions rely on what a peer's certificate proves, never on what it
 //! claims. A config change applies atomically and drops no connection, except those of a removed cluster, those that an
@@ -15,6 +15,7 @@ mod enforce;
 mod grpc_health;
 mod identity;
 mod inbound;
+mod ingress;
 mod io;
 mod listen;
 mod outbound;

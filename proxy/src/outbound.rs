@@ -33,6 +33,7 @@ use crate::config::snapshot::destination::OutboundDestination;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
+use crate::io::relay::app_stream::AppStream;
 use crate::io::relay::{RelaySide, ReplayBuffer, relay, wait_client_reset};
 use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -40,7 +41,7 @@ use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::read_hello::HelloReadError;
-use call::{CallAffinity, OutboundCall};
+use call::OutboundCall;
 use connect::{ConnectAttempts, record_success};
 use connection_route::{ConnectionRoute, ConnectionRouteError, read_server_name};
 use failure::RelayFailure;
@@ -81,18 +82,10 @@ pub(crate) async fn serve(
         }
     };
     endpoint_watch::sync_for_opaque(&context, &destination).await;
-    let Some((ConnectionRoute { port, affinity_hash }, connection)) =
-        admit(&context, from, &destination, server_name)
-    else {
+    let Some((route, connection)) = admit(&context, from, &destination, server_name) else {
         return reset_on_drop(&client);
     };
-    let call = OutboundCall {
-        choices: &port.choices,
-        client: affinity_hash.map(|hash| CallAffinity::at_port(&port, hash)),
-        delegated: None,
-        test: None,
-    };
-    proxy_opaque(&context, &mut client, &mut replay, &call, connection).await;
+    proxy_opaque(&context, &mut client, &mut replay, &route.call(), connection).await;
 }
 
 /// How the bytes of a new connection are read.
@@ -170,14 +163,15 @@ fn admit(
 /// Proxies opaque TCP: one upstream connection or stream for each client connection. The bytes in `replay` are sent first.
 pub(crate) async fn proxy_opaque(
     context: &ProxyContext,
-    client: &mut TcpStream,
+    client: &mut impl AppStream,
     replay: &mut ReplayBuffer,
     call: &OutboundCall<'_>,
     connection: ConnectionGuard,
 ) {
     let mut attempts = ConnectAttempts::new(call);
     loop {
-        let next = match until(attempts.next(context, &connection), wait_client_reset(client)).await {
+        let next = match until(attempts.next(context, &connection), wait_client_reset(client.socket())).await
+        {
             Ok(next) => next,
             Err(why) => return connection.end(ConnectionResult::Failed, why),
         };
@@ -186,7 +180,7 @@ pub(crate) async fn proxy_opaque(
             (opened.upstream, opened.lease, opened.reached.address, choice, dial)
         });
         let Some((upstream, _lease, address, choice, dial)) = next else {
-            reset_on_drop(client);
+            reset_on_drop(client.socket());
             return connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         };
         let carried =
@@ -205,7 +199,7 @@ pub(crate) async fn proxy_opaque(
             RetryDecision::EjectAndRetry => {}
             RetryDecision::RetrySameEndpoint => attempts.allow_retry(choice, &why),
             RetryDecision::EjectAndFail | RetryDecision::Fail => {
-                reset_on_drop(client);
+                reset_on_drop(client.socket());
                 return connection.fail(verdict, why, failure.as_slice());
             }
         }
@@ -215,7 +209,7 @@ pub(crate) async fn proxy_opaque(
 async fn relay_upstream(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
-    client: &mut TcpStream,
+    client: &mut impl AppStream,
     mut upstream: Upstream,
     DialTarget { choice, dial }: DialTarget<'_>,
     connection: &ConnectionGuard,

@@ -3,6 +3,7 @@
 pub(crate) mod capture_check;
 pub(crate) mod connection_stats;
 pub(crate) mod connections;
+pub(crate) mod ingress_metrics;
 pub(crate) mod limits;
 pub(crate) mod metrics;
 pub(crate) mod reject_reason;

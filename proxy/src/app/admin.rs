@@ -3,6 +3,7 @@
 //! probe and metrics routes.
 
 pub(crate) mod dump;
+pub(crate) mod health;
 
 use crate::context::ProxyContext;
 use crate::identity::not_ready_reason;
@@ -11,7 +12,7 @@ use crate::io::linger::reset_on_drop;
 use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
 use crate::listen::proxy_protocol;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -73,6 +74,8 @@ enum NotReady {
     GatewayPortsPending,
     #[error("the gateway cannot open all listeners for pods without a proxy: {0}")]
     GatewayPortsFailed(String),
+    #[error("the ingress cannot open all listeners of its Gateway: {0}")]
+    IngressPortsFailed(String),
 }
 
 impl ProxyAdminState {
@@ -95,10 +98,13 @@ impl ProxyAdminState {
         if let Some(why) = not_ready_reason(&context.identity.current(), sealane_trust::clock::now()) {
             return Err(NotReady::CertificateExpired(why));
         }
-        let gateway_ports = context.current.gateway_port_status.borrow();
+        let gateway_ports = context.current.bind_status.borrow();
         match (gateway_ports.is_pending, gateway_ports.error.as_str()) {
             (false, _) => Ok(()),
             (true, "") => Err(NotReady::GatewayPortsPending),
+            (true, why) if context.current.load().ingress.is_some() => {
+                Err(NotReady::IngressPortsFailed(why.to_owned()))
+            }
             (true, why) => Err(NotReady::GatewayPortsFailed(why.to_owned())),
         }
     }
@@ -115,6 +121,19 @@ pub(crate) enum ProxyHeader {
 
 /// Serves the admin listener forever, also while the proxy drains.
 pub(crate) async fn serve(state: Arc<ProxyAdminState>, listener: TcpListener, proxy_header: ProxyHeader) {
+    let routes: Routes = |state, origin, method, uri| answer(state, origin, method, uri.path());
+    serve_routes(state, listener, proxy_header, routes).await;
+}
+
+/// Answers the requests of one listener.
+type Routes = fn(&ProxyAdminState, ClientOrigin, &Method, &Uri) -> Response<Full<Bytes>>;
+
+async fn serve_routes(
+    state: Arc<ProxyAdminState>,
+    listener: TcpListener,
+    proxy_header: ProxyHeader,
+    routes: Routes,
+) {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     // Limit remote clients separately. Otherwise one could use up all admin connection slots, and the kubelet would restart
     // a healthy proxy.
@@ -140,7 +159,7 @@ pub(crate) async fn serve(state: Arc<ProxyAdminState>, listener: TcpListener, pr
                     // Close the connection at its maximum age, or when the limiter evicts it. The client can repeat the
                     // request.
                     tokio::select! {
-                        _ = tokio::time::timeout(MAX_CONNECTION_AGE, connection(state, stream, origin, proxy_header)) => {}
+                        _ = tokio::time::timeout(MAX_CONNECTION_AGE, connection(state, stream, origin, proxy_header, routes)) => {}
                         () = evicted => {}
                     }
                     drop(slot);
@@ -173,6 +192,7 @@ async fn connection(
     mut stream: TcpStream,
     mut origin: ClientOrigin,
     proxy_header: ProxyHeader,
+    routes: Routes,
 ) {
     if proxy_header == ProxyHeader::Optional {
         let skipped =
@@ -190,7 +210,7 @@ async fn connection(
             // Reject requests with `Origin`: only browsers send it, on behalf of a web page.
             text(StatusCode::FORBIDDEN, "requests from web pages are not allowed\n")
         } else {
-            answer(&state, origin, request.method(), request.uri().path())
+            routes(&state, origin, request.method(), request.uri())
         };
         async move { Ok::<_, Infallible>(response) }
     });

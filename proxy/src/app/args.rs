@@ -11,9 +11,10 @@ use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::parse_duration;
 use sealane_http::Limits;
+use sealane_ingress::config::NAME_PREFIX;
 use sealane_log::LogArgs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -21,11 +22,11 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// Runs a Sealane proxy. A sidecar encrypts and authorizes the connections of one pod. A gateway forwards connections from
-/// other networks into its cluster.
+/// other networks into its cluster. An ingress serves a Gateway of Gateway API to clients outside the mesh.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "sealane-proxy", version, after_help = EXAMPLES)]
 pub struct Args {
-    /// Whether this proxy is a sidecar or a gateway.
+    /// Whether this proxy is a sidecar, a gateway or an ingress.
     #[arg(long, value_enum)]
     pub(crate) role: Role,
     /// The file with a token from `sealane agent workload-token`. The proxy uses the token once to get its identity, and
@@ -53,13 +54,29 @@ pub struct Args {
     /// has responded there, the proxy saves the addresses in --dir.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) agent: Vec<String>,
-    /// The pod that this sidecar belongs to.
+    /// The pod that this sidecar or ingress belongs to.
     #[arg(long, value_name = "NAMESPACE/NAME")]
     pub(crate) pod: Option<PodName>,
     /// The address to listen on for connections from other proxies. For a sidecar, the port must be the one in the
     /// pod's annotation sealane.dev/inbound-port.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
-    pub(crate) inbound: SocketAddr,
+    #[arg(required_if_eq_any = [("role", "sidecar"), ("role", "gateway")])]
+    pub(crate) inbound: Option<SocketAddr>,
+    /// The Gateway that this ingress serves, in the namespace of the proxy's identity. Its parameters set the limits for
+    /// clients.
+    #[arg(long, value_name = "NAME", required_if_eq("role", "ingress"), value_parser = parse_gateway_name)]
+    #[arg(conflicts_with_all = ["max_connections_per_source", "max_rate_per_source", "http_max_head_bytes", "http_max_streams"])]
+    pub(crate) gateway: Option<String>,
+    /// The IP address at which an ingress opens the ports of its Gateway [default: all addresses].
+    #[arg(long, value_name = "IP")]
+    pub(crate) listen_address: Option<IpAddr>,
+    /// The address at which an ingress answers the health checks of load balancers: GET /healthz, or /healthz?host=NAME.
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
+    pub(crate) health_listen: Option<SocketAddr>,
+    /// The directory in which an ingress saves its configuration with the Gateway's private keys, so that it can restart
+    /// while the agent is down. Use a file system in memory. These keys are never saved in --dir.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) key_dir: Option<PathBuf>,
     /// The address at which other proxies reach --inbound, if it differs.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) advertise: Option<SocketAddr>,
@@ -175,7 +192,10 @@ const EXAMPLES: &str = "Examples:
     sealane proxy --role sidecar --token-file token --dir state --pod shop/cart-0 \\
       --inbound 10.0.0.7:15008 --outbound shop/stock:80=127.0.0.1:8081
   A gateway:
-    sealane proxy --role gateway --token-file token --dir state --inbound 0.0.0.0:15443";
+    sealane proxy --role gateway --token-file token --dir state --inbound 0.0.0.0:15443
+  An ingress, with a token for the ServiceAccount sealane-ingress-public:
+    sealane proxy --role ingress --gateway public --token-file token --dir state \\
+      --key-dir /run/sealane-keys --health-listen 0.0.0.0:15021";
 
 /// The role of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -184,6 +204,8 @@ pub(crate) enum Role {
     Sidecar,
     /// Accepts connections from other networks into its cluster.
     Gateway,
+    /// Serves a Gateway of Gateway API to clients outside the mesh.
+    Ingress,
 }
 
 impl Role {
@@ -191,11 +213,11 @@ impl Role {
         match self {
             Role::Sidecar => "sidecar",
             Role::Gateway => "gateway",
+            Role::Ingress => "ingress",
         }
     }
 
-    /// Rejects a gateway identity for a sidecar, and any other identity for a gateway. The agent would send no configuration
-    /// for either.
+    /// Rejects the identity of another role, for which the agent would send no configuration.
     ///
     /// # Errors
     /// Fails if the identity is for the other role. The error says how to get the right identity.
@@ -203,18 +225,29 @@ impl Role {
         let of_gateway = *id == SpiffeId::gateway(id.trust_domain());
         let (role, token, account) = match self {
             Role::Gateway if !of_gateway => {
-                ("gateway", "--gateway", "the ServiceAccount sealane-gateway in the agent's namespace")
+                ("a gateway", "--gateway", "the ServiceAccount sealane-gateway in the agent's namespace")
             }
-            Role::Sidecar if of_gateway => {
-                ("sidecar", "--namespace and --service-account", "a ServiceAccount other than the gateways'")
+            Role::Sidecar if of_gateway => (
+                "a sidecar",
+                "--namespace and --service-account",
+                "a ServiceAccount other than the gateways'",
+            ),
+            Role::Ingress
+                if !id.workload_name().is_some_and(|(_, account)| account.starts_with(NAME_PREFIX)) =>
+            {
+                (
+                    "an ingress",
+                    "the Gateway's --namespace and --service-account sealane-ingress-GATEWAY",
+                    "the ServiceAccount sealane-ingress-GATEWAY in the Gateway's namespace",
+                )
             }
-            Role::Gateway | Role::Sidecar => return Ok(()),
+            Role::Gateway | Role::Sidecar | Role::Ingress => return Ok(()),
         };
         if credential == CredentialKind::ServiceAccount {
-            anyhow::bail!("the identity {id} is not for a {role}: run its pod under {account}");
+            anyhow::bail!("the identity {id} is not for {role}: run its pod under {account}");
         }
         anyhow::bail!(
-            "the identity {id} is not for a {role}: use another --dir for this proxy, and a token from `sealane agent \
+            "the identity {id} is not for {role}: use another --dir for this proxy, and a token from `sealane agent \
              workload-token` with {token}"
         )
     }
@@ -232,28 +265,35 @@ enum CredentialKind {
 impl Args {
     /// The first given flag that does not apply to this role, and the reason.
     pub(crate) fn inapplicable_flag(&self) -> Option<(&'static str, &'static str)> {
+        use Role::{Gateway, Ingress, Sidecar};
         const SIDECAR_ONLY: &str = "a gateway accepts no connections from local applications";
         const GATEWAY_ONLY: &str = "load balancers are used in front of gateways, not sidecars";
         const NO_APPLICATION: &str = "a gateway has no application of its own";
-        let flags = [
-            (
-                "--identity-header-ports",
-                !self.identity_header_ports.is_empty(),
-                Role::Gateway,
-                NO_APPLICATION,
-            ),
-            ("--workload-api", self.workload_api.is_some(), Role::Gateway, NO_APPLICATION),
-            ("--pod", self.pod.is_some(), Role::Gateway, SIDECAR_ONLY),
-            ("--mesh", self.mesh, Role::Gateway, SIDECAR_ONLY),
-            ("--outbound", !self.outbound.is_empty(), Role::Gateway, SIDECAR_ONLY),
-            ("--listen-imports", self.listen_imports, Role::Gateway, SIDECAR_ONLY),
-            ("--capture", self.capture.is_some(), Role::Gateway, SIDECAR_ONLY),
-            ("--capture-inbound", self.capture_inbound.is_some(), Role::Gateway, SIDECAR_ONLY),
-            ("--probe-port", self.probe_port.is_some(), Role::Gateway, SIDECAR_ONLY),
-            ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), Role::Sidecar, GATEWAY_ONLY),
+        const INGRESS_ONLY: &str = "only --role ingress serves a Gateway";
+        const FROM_GATEWAY: &str = "the Gateway defines the listeners of an ingress, and who may use them";
+        // Each flag with the roles that it applies to, and why it does not apply to a sidecar or a gateway.
+        let flags: &[(_, _, &[Role], _)] = &[
+            ("--identity-header-ports", !self.identity_header_ports.is_empty(), &[Sidecar], NO_APPLICATION),
+            ("--workload-api", self.workload_api.is_some(), &[Sidecar], NO_APPLICATION),
+            ("--pod", self.pod.is_some(), &[Sidecar, Ingress], SIDECAR_ONLY),
+            ("--mesh", self.mesh, &[Sidecar], SIDECAR_ONLY),
+            ("--outbound", !self.outbound.is_empty(), &[Sidecar], SIDECAR_ONLY),
+            ("--listen-imports", self.listen_imports, &[Sidecar], SIDECAR_ONLY),
+            ("--capture", self.capture.is_some(), &[Sidecar], SIDECAR_ONLY),
+            ("--capture-inbound", self.capture_inbound.is_some(), &[Sidecar], SIDECAR_ONLY),
+            ("--probe-port", self.probe_port.is_some(), &[Sidecar], SIDECAR_ONLY),
+            ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), &[Gateway], GATEWAY_ONLY),
+            ("--inbound", self.inbound.is_some(), &[Sidecar, Gateway], FROM_GATEWAY),
+            ("--advertise", self.advertise.is_some(), &[Sidecar, Gateway], FROM_GATEWAY),
+            ("--allow-from", !self.allow_from.is_empty(), &[Sidecar, Gateway], FROM_GATEWAY),
+            ("--gateway", self.gateway.is_some(), &[Ingress], INGRESS_ONLY),
+            ("--listen-address", self.listen_address.is_some(), &[Ingress], INGRESS_ONLY),
+            ("--health-listen", self.health_listen.is_some(), &[Ingress], INGRESS_ONLY),
+            ("--key-dir", self.key_dir.is_some(), &[Ingress], INGRESS_ONLY),
         ];
-        let inapplicable = flags.into_iter().find(|(_, flags, role, _)| *flags && self.role == *role);
-        inapplicable.map(|(flag, _, _, why)| (flag, why))
+        let &(flag, _, _, why) =
+            flags.iter().find(|(_, is_given, roles, _)| *is_given && !roles.contains(&self.role))?;
+        Some((flag, if self.role == Ingress { FROM_GATEWAY } else { why }))
     }
 
     /// Rejects an identity that does not match `--role`.
@@ -283,6 +323,14 @@ impl Args {
             peer: None,
             edge: None,
         }
+    }
+
+    /// The IP address of the listeners for which only a port is given.
+    pub(crate) fn listen_ip(&self) -> IpAddr {
+        self.inbound
+            .map(|inbound| inbound.ip())
+            .or(self.listen_address)
+            .unwrap_or(Ipv6Addr::UNSPECIFIED.into())
     }
 
     /// Whether the proxy accepts outbound connections from local applications.
@@ -324,8 +372,7 @@ impl FromStr for PodName {
     fn from_str(s: &str) -> Result<Self, NameError> {
         let bad = |rule| NameError { kind: "pod", input: s.chars().take(80).collect(), rule };
         let (namespace, name) = s.split_once('/').ok_or_else(|| bad("must be written NAMESPACE/NAME"))?;
-        let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
-        if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
+        if !is_object_name(name) {
             return Err(bad("its name must have 1 to 253 characters, only a-z, 0-9, '-' and '.'"));
         }
         Ok(PodName { namespace: Namespace::parse(namespace)?, name: name.to_owned() })
@@ -350,6 +397,8 @@ pub(crate) enum ArgError {
     Name(#[from] sealane_core::name::NameError),
     #[error("expected port numbers from 1 to 65535, separated by commas")]
     PortList,
+    #[error("expected the name of a Gateway, without its namespace")]
+    GatewayName,
 }
 
 impl FromStr for OutboundListenerArg {
@@ -365,6 +414,15 @@ impl FromStr for OutboundListenerArg {
             listen: listen.parse().map_err(|_| bad())?,
         })
     }
+}
+
+fn parse_gateway_name(text: &str) -> Result<String, ArgError> {
+    is_object_name(text).then(|| text.to_owned()).ok_or(ArgError::GatewayName)
+}
+
+fn is_object_name(name: &str) -> bool {
+    let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
+    (1..=253).contains(&name.len()) && name.bytes().all(good)
 }
 
 /// Parses one element of a list of ports.

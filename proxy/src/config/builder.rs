@@ -3,6 +3,7 @@
 
 mod access;
 mod gateway_ports;
+mod ingress;
 mod local;
 mod outbound;
 mod remote_endpoints;
@@ -88,6 +89,7 @@ pub(crate) struct SnapshotBuilder {
     local: OrdMap<IpAddr, Arc<LocalDestination>>,
     authorizer_items: Vec<LocalServiceItem>,
     authorizers: OrdMap<ServiceKey, Arc<AuthorizerService>>,
+    ingress: Option<ingress::BuiltIngress>,
     can_look_up: bool,
     keeps_last_mesh: bool,
     reconnect_deadline: Instant,
@@ -139,6 +141,7 @@ impl SnapshotBuilder {
             local: OrdMap::new(),
             authorizer_items: Vec::new(),
             authorizers: OrdMap::new(),
+            ingress: None,
             can_look_up: false,
             keeps_last_mesh: false,
             reconnect_deadline: Instant::now() + RECONNECT_GRACE_PERIOD,
@@ -215,6 +218,10 @@ impl SnapshotBuilder {
             self.upsert(item, &mut dirty);
         }
         self.set_own_access(change.own_access.as_ref());
+        if let Some(items) = change.ingress.or_else(|| self.ingress_items().filter(|_| dirty.peers).cloned())
+        {
+            self.ingress = self.build_ingress(items, dirty.peers);
+        }
         self.rebuild(&dirty);
         self.access.update_unlisted(&change.unlisted_access);
         self.snapshot()
@@ -454,6 +461,7 @@ impl SnapshotBuilder {
             mesh: self.mesh.clone(),
             local: self.local.clone(),
             authorizers: self.authorizers.clone(),
+            ingress: self.ingress.as_ref().map(|built| Arc::clone(&built.snapshot)),
             by_endpoint_address: self.by_endpoint_address.clone(),
             can_look_up: self.can_look_up && !self.keeps_last_mesh,
             reconnect_deadline: Some(self.reconnect_deadline),

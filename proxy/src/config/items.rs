@@ -1,6 +1,7 @@
 //! Parses the agent's config items. An item is parsed whole, or rejected with the name of the invalid field.
 
 mod access;
+pub(crate) mod ingress;
 pub(crate) mod local;
 
 use crate::authz::mtls::MtlsMode;
@@ -151,6 +152,8 @@ pub(crate) struct ConfigDelta {
     pub(crate) keeps_last_mesh: bool,
     /// All local Services that policies name as authorizers; `None` if they are unchanged.
     pub(crate) authorizers: Option<Vec<local::LocalServiceItem>>,
+    /// All items of an ingress's Gateway; `None` if they are unchanged.
+    pub(crate) ingress: Option<ingress::IngressItems>,
     /// New and changed items, with their original messages.
     pub(crate) upserts: Vec<(ConfigKey, ConfigItem, wire::ProxyItem)>,
     /// The keys of the config items that this delta deletes.

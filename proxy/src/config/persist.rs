@@ -20,43 +20,58 @@ const MAX_FILE_SIZE: u64 = 256 * 1024 * 1024;
 
 /// Reads and writes the saved configuration file.
 #[derive(Debug, Clone)]
-pub(crate) struct ConfigStore(PathBuf);
+pub(crate) struct ConfigStore {
+    path: PathBuf,
+    /// Whether the file may have the private keys of a Gateway.
+    holds_keys: bool,
+}
 
 impl ConfigStore {
     /// Creates a store in an existing directory.
     pub(crate) fn new(directory: &Path) -> Self {
-        ConfigStore(directory.join(SAVED_CONFIG_FILE))
+        ConfigStore { path: directory.join(SAVED_CONFIG_FILE), holds_keys: false }
+    }
+
+    /// Creates a store in the key directory of an ingress. One file has the listeners and their keys, so they always match.
+    pub(crate) fn with_keys(directory: &Path) -> Self {
+        ConfigStore { holds_keys: true, ..Self::new(directory) }
     }
 
     /// Loads the saved configuration, if it is intact.
     pub(crate) fn load(&self) -> Option<(ProxyWelcome, ProxyDelta)> {
-        if !self.0.exists() {
+        if !self.path.exists() {
             return None;
         }
-        let bytes = file::read_private(&self.0, MAX_FILE_SIZE)
+        let bytes = file::read_private(&self.path, MAX_FILE_SIZE)
             .inspect_err(|error| tracing::warn!(%error, "cannot read the saved configuration"))
             .ok()?;
         let loaded = decode(&bytes);
         if loaded.is_none() {
-            tracing::warn!(path = %self.0.display(), "ignoring the saved configuration, because it is corrupt");
+            tracing::warn!(path = %self.path.display(), "ignoring the saved configuration, because it is corrupt");
         }
         loaded
     }
 
     /// Saves the configuration, and returns whether that worked. It blocks on fsync, so do not call it on a runtime worker.
     pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) -> bool {
-        let written = file::write(&self.0, &encode(welcome, delta), FileAccess::Private);
+        if !self.holds_keys && delta.ingress.as_ref().is_some_and(|ingress| !ingress.certificates.is_empty())
+        {
+            // A restarted ingress must wait for its keys, so it needs no other part either.
+            self.delete();
+            return true;
+        }
+        let written = file::write(&self.path, &encode(welcome, delta), FileAccess::Private);
         written.inspect_err(|error| tracing::warn!(%error, "cannot save the configuration")).is_ok()
     }
 
     /// Deletes a saved configuration that may admit callers who are now excluded.
     pub(crate) fn delete(&self) {
-        match std::fs::remove_file(&self.0) {
+        match std::fs::remove_file(&self.path) {
             Ok(()) => tracing::warn!(
                 "deleted the outdated saved configuration: until the next save, a restart needs the agent"
             ),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => tracing::error!(path = %self.0.display(), error = describe_io_error(&error),
+            Err(error) => tracing::error!(path = %self.path.display(), error = describe_io_error(&error),
                 "cannot delete the saved configuration: a restart without the agent would use outdated policies"),
         }
     }

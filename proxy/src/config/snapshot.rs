@@ -5,6 +5,7 @@
 
 pub(crate) mod cluster_groups;
 pub(crate) mod destination;
+pub(crate) mod ingress;
 pub(crate) mod local;
 pub(crate) mod request_balancer;
 pub(crate) mod routing;
@@ -83,6 +84,8 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) local: OrdMap<IpAddr, Arc<LocalDestination>>,
     /// The local Services that policies name as authorizers.
     pub(crate) authorizers: OrdMap<ServiceKey, Arc<local::AuthorizerService>>,
+    /// The Gateway, if this proxy is an ingress.
+    pub(crate) ingress: Option<Arc<ingress::IngressSnapshot>>,
     /// The imports that have an endpoint at each application address. Empty unless the pod is meshed.
     pub(crate) by_endpoint_address: OrdMap<SocketAddr, BTreeSet<ServiceKey>>,
     /// Whether the proxy is connected to an agent that answers lookups.
@@ -100,6 +103,12 @@ pub(crate) struct GatewayPortTarget {
     pub(crate) port: u16,
     /// If set, connections may go only to this endpoint.
     pub(crate) endpoint: Option<EndpointId>,
+}
+
+impl fmt::Display for GatewayPortTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "port {} of {}", self.port, self.service)
+    }
 }
 
 /// The outbound configuration of an imported service.
@@ -595,8 +604,8 @@ pub(crate) struct SharedConfig {
     pub(crate) subscriptions: Arc<Subscriptions>,
     /// The destinations whose endpoints the proxy watches at gateways.
     pub(crate) endpoint_watches: EndpointWatches,
-    /// Whether the gateway ports (the listeners for pods without a proxy) are bound, and why not.
-    pub(crate) gateway_port_status: watch::Sender<GatewayPortStatus>,
+    /// Whether the ports that the configuration names are bound, and why not.
+    pub(crate) bind_status: watch::Sender<BindStatus>,
 }
 
 impl SharedConfig {
@@ -609,7 +618,7 @@ impl SharedConfig {
             key_sets: KeyStore::default(),
             subscriptions: Arc::default(),
             endpoint_watches: EndpointWatches::default(),
-            gateway_port_status: watch::Sender::new(GatewayPortStatus::default()),
+            bind_status: watch::Sender::new(BindStatus::default()),
         })
     }
 
@@ -630,13 +639,14 @@ impl SharedConfig {
     }
 }
 
-/// The bind status of the gateway ports, for the agent and for `/readyz`.
+/// The bind status of the gateway ports or of an ingress's ports, for the agent and for `/readyz`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct GatewayPortStatus {
-    /// Whether some gateway port (a listener for pods without a proxy) from the proxy's first configuration has not been
-    /// bound yet.
+pub(crate) struct BindStatus {
+    /// Whether some port from the proxy's first configuration has not been bound yet.
     pub(crate) is_pending: bool,
-    /// The ports that cannot be bound, and why; empty if all are bound.
+    /// The ports that cannot be bound.
+    pub(crate) unbound: Vec<u16>,
+    /// Why they cannot be bound; empty if all are bound.
     pub(crate) error: String,
 }
 

@@ -57,6 +57,8 @@ impl AppliedConfig<'_> {
             || !deleted.is_empty()
             || self.changes_pod_policies(delta)
             || self.changes_keys(delta)
+            // The listeners say which client certificates are valid.
+            || delta.ingress.as_ref().is_some_and(|it| it.gateway.is_some() || !it.deleted_certificates.is_empty())
             || delta.upserts.iter().any(|item| self.restricts_export(item));
         if !may_exclude {
             return None;

@@ -5,6 +5,7 @@
 //! affects only the mapping of source addresses to workloads, and lookups of local addresses.
 
 use crate::config::builder::SnapshotBuilder;
+use crate::config::items::ingress::IngressItems;
 use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems, item_key};
 use crate::config::persist::ConfigStore;
 use crate::config::rollback_guard;
@@ -386,7 +387,7 @@ impl DiscoveryClient {
         // Drop stale probe results. Each address is probed again within a second.
         while probes.try_recv().is_ok() {}
         let mut report = ReportThrottle { applied: None, error: String::new(), next: Instant::now() };
-        let mut gateway_ports = self.current.gateway_port_status.subscribe();
+        let mut bind_status = self.current.bind_status.subscribe();
         let mut audit_changes = self.metrics.authz_audit.changes();
         let mut capture_test_changes = self.metrics.capture_test.changes();
         let mut next_audit_report = Instant::now();
@@ -425,7 +426,7 @@ impl DiscoveryClient {
                     Some(Reply::Welcome(_)) | None => return Err(ConfigStreamError::NoWelcome),
                 },
                 () = tokio::time::sleep_until(report.next), if report.applied.is_some() => {}
-                Ok(()) = gateway_ports.changed(), if has_delta => report.applied = Some(self.report()),
+                Ok(()) = bind_status.changed(), if has_delta => report.applied = Some(self.report()),
                 Ok(()) = capture_test_changes.changed(), if has_delta => report.applied = Some(self.report()),
                 () = self.drain.wait_leaving(), if has_delta && !drain_reported => {
                     drain_reported = true;
@@ -477,6 +478,8 @@ impl DiscoveryClient {
             saved.key_sets = checked.key_sets.clone().or_else(|| self.current.key_sets.to_wire());
             saved.authorizers =
                 saved.authorizers.or_else(|| self.authorizers.clone().filter(|_| !checked.change.full));
+            saved.ingress =
+                checked.change.ingress.as_ref().or(self.builder.ingress_items()).map(IngressItems::to_wire);
             self.write(saved, true).await;
         }
         self.commit(checked)
@@ -487,12 +490,16 @@ impl DiscoveryClient {
         self.commit(self.check(delta)?)
     }
 
-    fn check(&self, delta: wire::ProxyDelta) -> Result<CheckedDelta, ConfigStreamError> {
+    fn check(&self, mut delta: wire::ProxyDelta) -> Result<CheckedDelta, ConfigStreamError> {
         let (mesh, own_access, unlisted_access) =
             (delta.mesh.clone(), delta.own_access.clone(), delta.unlisted_access.clone());
         let key_sets = self.current.key_sets.merged(&delta);
         let authorizers = delta.authorizers.clone();
-        let change = ConfigDelta::parse(delta)?;
+        let ingress = delta
+            .ingress
+            .take()
+            .map(|sent| IngressItems::merge(self.builder.ingress_items(), sent, delta.full));
+        let change = ConfigDelta { ingress: ingress.transpose()?, ..ConfigDelta::parse(delta)? };
         // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
         // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
@@ -562,8 +569,13 @@ impl DiscoveryClient {
             rollback_guard::error(self.own_access.as_ref()).unwrap_or_default().to_owned(),
             self.rejected.error(),
             self.mesh_error.clone(),
+            self.builder
+                .ingress_items()
+                .and_then(IngressItems::error)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             waits_for.to_owned(),
-            self.current.gateway_port_status.borrow().error.clone(),
+            self.current.bind_status.borrow().error.clone(),
         ];
         let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
         wire::ProxyApplied {
@@ -579,8 +591,9 @@ impl DiscoveryClient {
     }
 
     fn capture_gap(&self) -> Option<String> {
-        // A gateway has no application whose ports it could capture.
-        let current = (self.hello.role() != wire::Role::Gateway).then(|| self.current.load())?;
+        // A gateway or an ingress has no application whose ports it could capture.
+        let current = (!matches!(self.hello.role(), wire::Role::Gateway | wire::Role::Ingress))
+            .then(|| self.current.load())?;
         self.app_ports.enforcement_gap(current.mtls, &current.own_access.table())
     }
 
@@ -621,6 +634,7 @@ impl DiscoveryClient {
         let current = self.current.load();
         if change.full
             || (change.mtls, change.gateway_drain) != (current.mtls, current.gateway_drain)
+            || change.ingress.is_some()
             || !change.upserts.is_empty()
             || !change.deletes.is_empty()
             || !change.rejected.is_empty()
@@ -635,8 +649,16 @@ impl DiscoveryClient {
         if self.save_at.take().is_some() && self.store.is_some() {
             let upserts = self.items.values().cloned().collect();
             let (key_sets, authorizers) = (self.current.key_sets.to_wire(), self.authorizers.clone());
+            let ingress = self.builder.ingress_items().map(IngressItems::to_wire);
             self.write(
-                wire::ProxyDelta { full: true, upserts, key_sets, authorizers, ..self.empty_delta() },
+                wire::ProxyDelta {
+                    full: true,
+                    upserts,
+                    key_sets,
+                    authorizers,
+                    ingress,
+                    ..self.empty_delta()
+                },
                 false,
             )
             .await;

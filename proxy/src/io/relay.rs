@@ -7,6 +7,7 @@
 //! An idle direction holds no buffer. Small messages are forwarded as they arrive. In a bulk transfer several records go
 //! into one write, which costs less than waking the receiver for each.
 
+pub(crate) mod app_stream;
 pub(crate) mod final_flush;
 pub(crate) mod keepalive;
 mod teardown;
@@ -14,8 +15,9 @@ mod teardown;
 use crate::io::byte_count::ByteCounters;
 use crate::io::dead_peer::{DeadPeerDetector, SocketFault};
 use crate::io::linger::{end_on_drop, reset_on_drop};
-use crate::io::tcp_stream::{FilledBuffer, MAX_PLAINTEXT_CHUNK, PeerStream, PooledBuffer, poll_read_pooled};
+use crate::io::tcp_stream::{FilledBuffer, MAX_PLAINTEXT_CHUNK, PeerStream, PooledBuffer};
 use crate::timeouts::CLIENT_RESET_DELAY;
+use app_stream::AppStream;
 use keepalive::Keepalive;
 use sealane_runtime::error_text::root_cause;
 use std::future::poll_fn;
@@ -24,7 +26,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use teardown::{flush_to_application, flush_to_peer};
-use tokio::io::{AsyncBufRead, AsyncWrite, Interest};
+use tokio::io::{AsyncBufRead, Interest};
 use tokio::net::TcpStream;
 
 /// A TLS chunk of at least this size is treated as bulk data, and gathered with the records that have already arrived.
@@ -137,7 +139,7 @@ fn relay_error(side: RelaySide) -> impl FnOnce(io::Error) -> RelayError {
 /// # Errors
 /// Fails when one side broke, after its data has been forwarded.
 pub(crate) async fn relay<T>(
-    plain: &mut TcpStream,
+    plain: &mut impl AppStream,
     tls: &mut T,
     traffic: &ByteCounters,
     replay: &mut ReplayBuffer,
@@ -147,7 +149,7 @@ where
     T: PeerStream,
 {
     // Make a close send a reset until the relay ends cleanly. This also covers the end of a drain and a killed process.
-    reset_on_drop(plain);
+    reset_on_drop(plain.socket());
     let (mut up, mut down) = (replay.initial_state(), DownloadState::Reading);
     let mut on_accepted = Some(on_accepted);
     let mut dead_peer = pin!(DeadPeerDetector::new());
@@ -186,7 +188,7 @@ where
                 cx.waker().wake_by_ref();
             }
         }
-        let sockets = [Some(plain.as_fd()), tls.descriptor()];
+        let sockets = [Some(plain.socket().as_fd()), tls.descriptor()];
         let (at, fault) = ready!(dead_peer.as_mut().poll_fault(traffic.totals(), sockets, cx));
         is_gone = matches!(fault, SocketFault::DeadPeer);
         Poll::Ready(Err(relay_error(if at == 0 { RelaySide::Plain } else { RelaySide::Tls })(fault.into())))
@@ -195,7 +197,7 @@ where
     // Box the futures that flush a broken connection's remaining data, because few connections need their memory.
     let flush: Pin<Box<dyn Future<Output = _> + Send>> = match relayed {
         Ok(()) => {
-            end_on_drop(plain);
+            end_on_drop(plain.socket());
             return Ok(());
         }
         // The peer is dead, so skip forwarding its remaining data (the final flush): a read from its socket would never end.
@@ -230,7 +232,7 @@ enum UploadState {
 impl UploadState {
     fn poll<T: PeerStream>(
         &mut self,
-        plain: &mut TcpStream,
+        plain: &mut impl AppStream,
         tls: &mut T,
         traffic: &ByteCounters,
         (replay, eof): (&mut ReplayBuffer, PlainEof),
@@ -254,7 +256,7 @@ impl UploadState {
                         // wakes this task.
                         return Poll::Pending;
                     }
-                    *self = match ready!(poll_read_pooled(plain, max_read, cx))
+                    *self = match ready!(plain.poll_read_chunk(max_read, cx))
                         .map_err(relay_error(RelaySide::Plain))?
                     {
                         Some(filled) => {
@@ -315,9 +317,9 @@ impl DownloadState {
         relay_error(RelaySide::Tls)(error)
     }
 
-    fn poll<T: AsyncBufRead + Unpin>(
+    fn poll<A: AppStream, T: AsyncBufRead + Unpin>(
         &mut self,
-        plain: &mut TcpStream,
+        plain: &mut A,
         tls: &mut T,
         traffic: &ByteCounters,
         is_last: bool,
@@ -326,6 +328,7 @@ impl DownloadState {
         loop {
             match self {
                 DownloadState::Reading => {
+                    ready!(Pin::new(&mut *plain).poll_flush(cx)).map_err(relay_error(RelaySide::Plain))?;
                     let chunk =
                         ready!(Pin::new(&mut *tls).poll_fill_buf(cx)).map_err(|error| self.fail(error))?;
                     match chunk.len() {
@@ -350,7 +353,7 @@ impl DownloadState {
                 }
                 // The other direction has ended too, so skip the shutdown. The relay ends, and the code that ran it closes
                 // the socket, which sends the FIN.
-                DownloadState::Closing if is_last => *self = DownloadState::Done,
+                DownloadState::Closing if is_last && A::ENDS_WITH_SOCKET => *self = DownloadState::Done,
                 DownloadState::Closing => {
                     match ready!(Pin::new(&mut *plain).poll_shutdown(cx)) {
                         // The socket is already disconnected, which counts as closed.
@@ -367,7 +370,7 @@ impl DownloadState {
 
 /// Writes as much as the application's socket accepts.
 fn write(
-    plain: &mut TcpStream,
+    plain: &mut impl AppStream,
     bytes: &[u8],
     traffic: &ByteCounters,
     cx: &mut Context<'_>,

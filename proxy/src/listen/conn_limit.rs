@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of source addresses that a connection limiter tracks.
+/// The maximum number of source addresses that a connection limiter tracks, plus one for each open connection.
 const MAX_SOURCES: usize = 16 * 1024;
 const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(1);
 /// New handshakes are not evicted for this long. It covers a few intercontinental round trips, and queueing behind other
@@ -90,6 +90,17 @@ impl ListenerLimits {
         let per_source = self.per_source.min(self.total.div_ceil(POD_SHARE_DIVISOR));
         ListenerLimits { per_source, allow: Vec::new(), balancers: Vec::new(), by_address: true, ..self }
     }
+}
+
+/// The limits that one connection is checked against.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConnectionQuota {
+    /// Maximum open connections.
+    pub(crate) total: usize,
+    /// Maximum open connections of its source.
+    pub(crate) per_source: usize,
+    /// Maximum new connections of its source per second; `None` if this connection does not count.
+    pub(crate) rate: Option<u32>,
 }
 
 /// Why the limiter rejected a connection.
@@ -173,6 +184,20 @@ impl ConnectionLimiter {
         source: IpAddr,
         now: Instant,
     ) -> Result<ConnectionPermit, LimitRejection> {
+        let ListenerLimits { total, per_source, rate, .. } = self.limits;
+        self.acquire_within(source, ConnectionQuota { total, per_source, rate: Some(rate) }, now)
+    }
+
+    /// Admits a connection at a listener whose limits follow the configuration.
+    ///
+    /// # Errors
+    /// Fails like [`Self::acquire`].
+    pub(crate) fn acquire_within(
+        self: &Arc<Self>,
+        source: IpAddr,
+        quota: ConnectionQuota,
+        now: Instant,
+    ) -> Result<ConnectionPermit, LimitRejection> {
         let limits = &self.limits;
         if !limits.allow.is_empty() && !limits.allow.iter().any(|range| range.contains(source)) {
             return Err(LimitRejection::NotAllowed);
@@ -180,25 +205,27 @@ impl ConnectionLimiter {
         let source = if limits.by_address { source } else { sealane_runtime::acceptor::source(source) };
         let mut state = self.state();
         let LimiterState { open, handshakes, next, sources } = &mut *state;
-        if *open >= limits.total {
+        if *open >= quota.total {
             return Err(LimitRejection::TooManyConnections);
         }
-        if sources.len() >= MAX_SOURCES && !sources.contains_key(&source) {
+        if sources.len() >= MAX_SOURCES + *open && !sources.contains_key(&source) {
             sources.retain(|_, s| s.open > 0 || !s.window.is_expired(now));
-            if sources.len() >= MAX_SOURCES {
+            if sources.len() >= MAX_SOURCES + *open {
                 return Err(LimitRejection::TooManyConnections);
             }
         }
         let entry = sources
             .entry(source)
             .or_insert_with(|| SourceState { open: 0, window: WindowCounter::new(RATE_LIMIT_WINDOW, now) });
-        if entry.window.count(now) >= limits.rate {
+        if quota.rate.is_some_and(|rate| entry.window.count(now) >= rate) {
             return Err(LimitRejection::RateLimited);
         }
-        if entry.open >= limits.per_source {
+        if entry.open >= quota.per_source {
             return Err(LimitRejection::TooManyFromSource);
         }
-        entry.window.increment(now);
+        if quota.rate.is_some() {
+            entry.window.increment(now);
+        }
         entry.open += 1;
         *open += 1;
         *next += 1;

@@ -3,14 +3,12 @@
 //! Only configured source ranges are trusted, and all their connections must start with a header. From any other source a
 //! header is rejected as invalid TLS. The admin port only skips a header, and never uses its address.
 
-use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -45,29 +43,27 @@ enum ProxyHeaderSource {
     Balancer,
 }
 
-/// Reads the header, and returns the connection with its client's address. Returns `None` for a health check or a rejected
-/// connection.
+/// Reads the header, and returns the client's address; `None` for a health check.
+///
+/// # Errors
+/// Returns why the connection is rejected. Dropping it then resets it.
 pub(crate) async fn read_client_address(
-    context: &ProxyContext,
-    limiter: &Arc<ConnectionLimiter>,
-    mut stream: TcpStream,
+    limiter: &ConnectionLimiter,
+    stream: &mut TcpStream,
     from: SocketAddr,
-) -> Option<(TcpStream, SocketAddr)> {
+) -> Result<Option<SocketAddr>, RejectReason> {
     let Ok(_announcing) = limiter.pending_proxy_headers.try_acquire() else {
-        context.metrics.rejected(RejectReason::TooManyConnections);
-        reset_on_drop(&stream);
-        return None;
+        reset_on_drop(stream);
+        return Err(RejectReason::TooManyConnections);
     };
-    match timeout(HANDSHAKE_TIMEOUT, read_header(&mut stream)).await.unwrap_or(Err(ProxyHeaderError::Timeout))
-    {
-        Ok(Some(ProxyHeaderSource::Client(client))) => Some((stream, client)),
-        Ok(Some(ProxyHeaderSource::Balancer)) => Some((stream, from)),
-        Ok(None) => None,
+    match timeout(HANDSHAKE_TIMEOUT, read_header(stream)).await.unwrap_or(Err(ProxyHeaderError::Timeout)) {
+        Ok(Some(ProxyHeaderSource::Client(client))) => Ok(Some(client)),
+        Ok(Some(ProxyHeaderSource::Balancer)) => Ok(Some(from)),
+        Ok(None) => Ok(None),
         Err(error) => {
             tracing::debug!(%from, %error, "rejected a connection from a load balancer");
-            context.metrics.refused(RejectReason::NoProxyHeader, from.ip());
-            reset_on_drop(&stream);
-            None
+            reset_on_drop(stream);
+            Err(RejectReason::NoProxyHeader)
         }
     }
 }

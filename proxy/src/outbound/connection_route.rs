@@ -1,9 +1,11 @@
 //! Routes an opaque connection, by its port's TCPRoute or TLSRoutes and its TrafficPolicy.
 
-use super::call::{client_draw, client_hash};
+use super::call::{CallAffinity, OutboundCall, client_draw, client_hash};
 use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::OutboundPort;
-use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination, RouteBackendError};
+use crate::config::snapshot::destination::{
+    BackendError, OutboundDestination, ResolvedDestination, RouteBackendError,
+};
 use crate::config::snapshot::routing::PortRouting;
 use crate::io::relay::ReplayBuffer;
 use crate::outbound::call::DelegatedCaller;
@@ -11,6 +13,7 @@ use crate::telemetry::connection_stats::ConnectFailure;
 use crate::tls::read_hello::{self, HelloReadError};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
+use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,6 +25,25 @@ pub(crate) struct ConnectionRoute {
     pub(crate) port: Arc<OutboundPort>,
     /// The client's hash, with affinity.
     pub(crate) affinity_hash: Option<u64>,
+}
+
+impl ConnectionRoute {
+    fn new(
+        destination: ResolvedDestination<'_>,
+        policy_hash: Option<u64>,
+        client_hash: impl FnOnce() -> u64,
+    ) -> Self {
+        let has_affinity = destination.affinity == SessionAffinity::ClientIp;
+        let affinity_hash = policy_hash.or_else(|| has_affinity.then(client_hash));
+        let port = destination.port.for_call(|| (client_draw(affinity_hash, 1), now_ms()));
+        ConnectionRoute { port, affinity_hash }
+    }
+
+    /// The call under the proxy's own identity.
+    pub(crate) fn call(&self) -> OutboundCall<'_> {
+        let client = self.affinity_hash.map(|hash| CallAffinity::at_port(&self.port, hash));
+        OutboundCall { choices: &self.port.choices, client, delegated: None, test: None }
+    }
 }
 
 /// Why a connection has no route, and is refused.
@@ -37,6 +59,10 @@ pub(crate) enum ConnectionRouteError {
     NoTlsRoute { server_name: String },
     #[error(transparent)]
     Backend(#[from] RouteBackendError),
+    #[error(transparent)]
+    IngressBackend(#[from] BackendError),
+    #[error("the backend has a BackendTLSPolicy, which only HTTPRoutes and GRPCRoutes support")]
+    BackendTls,
 }
 
 impl ConnectionRouteError {
@@ -90,12 +116,25 @@ pub(crate) fn route(
             let rule = matcher.find_for_connection(server_name).ok_or_else(|| {
                 ConnectionRouteError::NoTlsRoute { server_name: server_name.unwrap_or_default().to_owned() }
             })?;
-            snapshot.pick_backend(routing, rule, client_draw(policy_hash, 0))?.1
+            snapshot.pick_backend(&**routing, rule, client_draw(policy_hash, 0))?.1
         }
         None => destination,
     };
-    let has_affinity = destination.affinity == SessionAffinity::ClientIp;
-    let affinity_hash = policy_hash.or_else(|| has_affinity.then(|| client_hash(client, caller)));
-    let port = destination.port.for_call(|| (client_draw(affinity_hash, 1), now_ms()));
-    Ok(ConnectionRoute { port, affinity_hash })
+    Ok(ConnectionRoute::new(destination, policy_hash, || client_hash(client, caller)))
+}
+
+/// Picks the group of clusters for a connection from an ingress. The backend's TrafficPolicy applies, but not its routes.
+///
+/// # Errors
+/// Fails if the backend is invalid.
+pub(crate) fn route_to_backend(
+    snapshot: &ConfigSnapshot,
+    backend: &Backend,
+    client: IpAddr,
+) -> Result<ConnectionRoute, ConnectionRouteError> {
+    let whole_port = OutboundDestination::of_ingress_backend(backend).and_then(|to| snapshot.resolve(&to));
+    let by_policy = whole_port
+        .is_some_and(|to| to.port.routing.as_deref().is_some_and(PortRouting::has_address_affinity));
+    let hash = || client_hash(client, None);
+    Ok(ConnectionRoute::new(snapshot.resolve_backend(None, backend)?, by_policy.then(hash), hash))
 }

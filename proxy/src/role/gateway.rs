@@ -14,7 +14,6 @@
 
 mod endpoint_discovery;
 pub(crate) mod gateway_port;
-pub(crate) mod port_listeners;
 
 use crate::balance::picker::{self, pick_backend};
 use crate::balance::{EjectionState, reprobe};
@@ -36,6 +35,7 @@ use crate::role::sidecar::reject_unroutable;
 use crate::session::slots;
 use crate::telemetry::connection_stats::TargetKind;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
+use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::{SIDECAR_HEDGE_DELAY, SIDECAR_TIMEOUT};
 use crate::tls;
 use crate::tls::client_hello::TlsAlert;
@@ -76,12 +76,14 @@ pub(crate) async fn serve(
 async fn handle_balanced_connection(
     context: Arc<ProxyContext>,
     limiter: Arc<ConnectionLimiter>,
-    stream: TcpStream,
+    mut stream: TcpStream,
     from: SocketAddr,
 ) {
-    if let Some((stream, from)) = proxy_protocol::read_client_address(&context, &limiter, stream, from).await
-    {
-        handle_connection(context, limiter, stream, from).await;
+    match proxy_protocol::read_client_address(&limiter, &mut stream, from).await {
+        Ok(Some(client)) => handle_connection(context, limiter, stream, client).await,
+        Ok(None) => {}
+        Err(reason @ RejectReason::NoProxyHeader) => context.metrics.refused(reason, from.ip()),
+        Err(reason) => context.metrics.rejected(reason),
     }
 }
 

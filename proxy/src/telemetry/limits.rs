@@ -50,6 +50,19 @@ impl LastRefusal {
         *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from));
     }
 
+    /// Keeps a refusal that a Gateway's parameters explain. Single bad clients are normal on the internet, and only counted.
+    pub(super) fn record_at_ingress(&self, reason: RejectReason, from: IpAddr) {
+        let (slot, why) = match reason {
+            RejectReason::TooManyConnections => (&self.limit, "it has reached the Gateway's maxConnections"),
+            RejectReason::NoProxyHeader => (
+                &self.client,
+                "the address is in trustedProxies, but sends no valid PROXY protocol v2 header",
+            ),
+            _ => return,
+        };
+        *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from));
+    }
+
     /// Describes the refused client; empty if there was none since the last call.
     pub(super) fn take_refusal(&self) -> String {
         take_text(&self.client)

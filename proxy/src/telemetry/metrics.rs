@@ -1,5 +1,6 @@
 //! The proxy's metrics. Labels come from enums and configured services, never from unauthenticated input.
 
+use super::ingress_metrics::IngressMetrics;
 use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
 use crate::telemetry::limits::LastRefusal;
@@ -192,6 +193,8 @@ pub(crate) struct ProxyMetrics {
     pub(crate) capture_test: CaptureTest,
     /// Sessions with other proxies, and their streams.
     pub(crate) sessions: SessionMetrics,
+    /// The client connections of an ingress.
+    pub(crate) ingress: IngressMetrics,
     /// HTTP requests.
     pub(crate) requests: RequestMetrics,
     /// The access log, taps and traces.
@@ -222,6 +225,7 @@ impl ProxyMetrics {
             undeclared_http: UndeclaredHttp::default(),
             capture_test: CaptureTest::default(),
             sessions: SessionMetrics::default(),
+            ingress: IngressMetrics::default(),
             requests: RequestMetrics::default(),
             sinks: RequestSinks::default(),
             last_refusal: LastRefusal::default(),
@@ -237,6 +241,7 @@ impl ProxyMetrics {
         registry.register("connections_active", "Open connections", metrics.active.clone());
         let help = "Connections dropped before they were routed to a service";
         registry.register("turned_away", help, metrics.rejected.clone());
+        metrics.ingress.register(registry);
         registry.register(
             "probe_up",
             "1 if the last probe of a cluster succeeded",
@@ -338,6 +343,12 @@ impl ProxyMetrics {
     pub(crate) fn refused(&self, reason: RejectReason, from: IpAddr) {
         self.rejected(reason);
         self.last_refusal.record(reason, from);
+    }
+
+    /// Like [`ProxyMetrics::refused`], for a client of an ingress.
+    pub(crate) fn refused_at_ingress(&self, reason: RejectReason, from: IpAddr) {
+        self.rejected(reason);
+        self.last_refusal.record_at_ingress(reason, from);
     }
 
     /// Records the result of a probe.

@@ -37,6 +37,16 @@ pub(crate) enum RejectReason {
     UnknownOrigin,
     /// A gateway port no longer leads to the same import.
     PortReassigned,
+    /// No listener of the Gateway has the client's server name.
+    NoListener,
+    /// The listener has no usable certificate, or no root for client certificates.
+    NoCertificate,
+    /// The listener has no TCPRoute or TLSRoute with a backend for the connection.
+    NoRoute,
+    /// A policy of the Gateway denies the client.
+    Denied,
+    /// The TLS handshake with a client of an ingress failed or timed out.
+    HandshakeFailed,
 }
 
 impl RejectReason {
@@ -62,6 +72,11 @@ impl RejectReason {
             RejectReason::UnresolvedDestination => "unresolved_destination",
             RejectReason::UnknownOrigin => "unknown_origin",
             RejectReason::PortReassigned => "closed_door",
+            RejectReason::NoListener => "no_listener",
+            RejectReason::NoCertificate => "no_certificate",
+            RejectReason::NoRoute => "no_route",
+            RejectReason::Denied => "denied",
+            RejectReason::HandshakeFailed => "handshake_failed",
         }
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long to wait for a rejected peer to close.
 const REFUSAL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -45,8 +45,16 @@ pub(crate) struct ReceivedHello {
 ///
 /// # Errors
 /// Fails on a timeout, an early close or invalid data.
-pub(crate) async fn hello(stream: &mut TcpStream) -> Result<ReceivedHello, HelloReadError> {
-    timeout(HANDSHAKE_TIMEOUT, read(stream)).await.map_err(|_| HelloReadError::Timeout)?
+pub(crate) fn hello(stream: &mut TcpStream) -> impl Future<Output = Result<ReceivedHello, HelloReadError>> {
+    hello_by(stream, Instant::now() + HANDSHAKE_TIMEOUT)
+}
+
+/// Like [`hello`], with another deadline.
+pub(crate) async fn hello_by(
+    stream: &mut TcpStream,
+    deadline: Instant,
+) -> Result<ReceivedHello, HelloReadError> {
+    timeout_at(deadline, read(stream)).await.map_err(|_| HelloReadError::Timeout)?
 }
 
 async fn read(stream: &mut TcpStream) -> Result<ReceivedHello, HelloReadError> {

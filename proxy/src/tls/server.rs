@@ -17,7 +17,7 @@ use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, VerifiedSvid, Verify
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// Verifies a client against the roots of the trust domain in its SPIFFE ID, and authorizes it.
 #[derive(Debug)]
@@ -143,15 +143,25 @@ pub(crate) fn is_session(stream: &ServerStream) -> bool {
 /// # Errors
 /// On failure the peer gets an alert. On a timeout the connection is reset: a gateway on the path would treat a FIN as a
 /// half-close, and keep the other direction open for a silent peer.
-pub(crate) async fn finish(
+pub(crate) fn finish(
     stream: TcpStream,
     hello: FilledBuffer,
     config: Arc<rustls::ServerConfig>,
+) -> impl Future<Output = io::Result<ServerStream>> {
+    finish_by(stream, hello, config, Instant::now() + HANDSHAKE_TIMEOUT)
+}
+
+/// Like [`finish`], with another deadline.
+pub(crate) async fn finish_by(
+    stream: TcpStream,
+    hello: FilledBuffer,
+    config: Arc<rustls::ServerConfig>,
+    deadline: Instant,
 ) -> io::Result<ServerStream> {
     reset_on_drop(&stream);
     let wire = BufferedTcpStream::replaying(stream, hello);
     let accepting = tokio_rustls::TlsAcceptor::from(config).accept(wire).into_fallible();
-    match timeout(HANDSHAKE_TIMEOUT, accepting).await? {
+    match timeout_at(deadline, accepting).await? {
         Ok(stream) => {
             end_on_drop(stream.get_ref().0.socket());
             Ok(stream)

@@ -2,6 +2,7 @@
 
 use crate::authz::peer::PeerCluster;
 use crate::balance::EjectionState;
+use crate::config::snapshot::ingress::IngressSnapshot;
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};
 use crate::config::snapshot::{
     Backend, GatewayPortTarget, InboundConfig, OutboundConfig, OutboundPort, UpstreamChoice,
@@ -10,6 +11,8 @@ use crate::context::ProxyContext;
 use crate::session::pool;
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::model::service::{FailoverPriority, Tier};
+use sealane_ingress::config::ListenerProtocol;
+use sealane_ingress::settings::IngressSettings;
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Serialize;
 use std::net::IpAddr;
@@ -32,11 +35,30 @@ pub(crate) struct ConfigDump {
     local: Vec<LocalDump>,
     /// The gateway ports for pods without a proxy.
     doors: Vec<GatewayPortDump>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ingress: Option<IngressDump>,
     sessions: SessionsDump,
     pipes_in_use: usize,
     pipes_opened: usize,
     /// How many times a direction of any forwarded connection has switched to bulk transfer, which reads in larger chunks.
     streams: usize,
+}
+
+#[derive(Debug, Serialize)]
+struct IngressDump {
+    listeners: Vec<ListenerDump>,
+    settings: IngressSettings,
+    backends: Vec<OutboundDump>,
+}
+
+#[derive(Debug, Serialize)]
+struct ListenerDump {
+    name: String,
+    port: u16,
+    protocol: ListenerProtocol,
+    hostname: String,
+    /// Whether it has the certificate that it needs.
+    usable: bool,
 }
 
 /// The number of open multiplexed sessions with other proxies and of their streams, outbound (`calling`) and inbound
@@ -182,11 +204,32 @@ impl ConfigDump {
             mesh: snapshot.mesh.as_deref().map(mesh),
             local: snapshot.local.iter().map(|(address, l)| local(*address, l)).collect(),
             doors: snapshot.gateway_ports.iter().map(|(listen, d)| gateway_port(*listen, d)).collect(),
+            ingress: snapshot.ingress.as_deref().map(ingress),
             sessions: sessions(context),
             pipes_in_use: context.pipes.in_use(),
             pipes_opened: context.pipes.opened(),
             streams: context.pipes.streams(),
         }
+    }
+}
+
+fn ingress(ingress: &IngressSnapshot) -> IngressDump {
+    let listeners = ingress.listeners.iter().map(|listener| ListenerDump {
+        name: listener.name.clone(),
+        port: listener.port,
+        protocol: listener.protocol,
+        hostname: listener.hostname.to_string(),
+        usable: ingress.can_serve(listener),
+    });
+    let backends = ingress.backends.iter().map(|(service, backend)| OutboundDump {
+        service: service.to_string(),
+        addresses: Vec::new(),
+        ports: backend.ports.iter().map(|(number, port)| outbound_port(*number, port)).collect(),
+    });
+    IngressDump {
+        listeners: listeners.collect(),
+        settings: ingress.settings.clone(),
+        backends: backends.collect(),
     }
 }
 

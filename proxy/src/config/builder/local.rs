@@ -32,10 +32,10 @@ use tokio_util::sync::CancellationToken;
 
 /// The Service port that a local upstream choice belongs to.
 #[derive(Clone, Copy)]
-struct ServicePort<'a> {
-    cluster: &'a ClusterName,
-    service: &'a ServiceKey,
-    port: u16,
+pub(super) struct ServicePort<'a> {
+    pub(super) cluster: &'a ClusterName,
+    pub(super) service: &'a ServiceKey,
+    pub(super) port: u16,
 }
 
 impl SnapshotBuilder {
@@ -198,7 +198,7 @@ impl SnapshotBuilder {
     }
 
     /// Builds the choices for the endpoints of a Service port, ordered by priority.
-    fn endpoint_choices(
+    pub(super) fn endpoint_choices(
         &mut self,
         of: ServicePort<'_>,
         endpoints: &[LocalEndpointItem],

@@ -60,7 +60,10 @@ impl SnapshotBuilder {
             let endpoints = self.endpoints(item, port, &choices);
             self.add_endpoint_addresses((item, port), &choices, &mut by_endpoint_address);
             // No proxy of ours counts the requests at the other end of a ForeignService.
-            let parses_http = self.mesh_item.is_some() || item.by_request || item.foreign.is_some();
+            let parses_http = self.mesh_item.is_some()
+                || self.ingress.is_some()
+                || item.by_request
+                || item.foreign.is_some();
             let protocol = if parses_http { app_protocol::declared(port) } else { AppProtocol::Opaque };
             let mut outbound = OutboundPort::new(protocol, choices);
             outbound.cluster_groups = self.cluster_groups(item, &outbound.choices);

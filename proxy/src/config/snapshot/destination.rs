@@ -22,13 +22,30 @@ pub(crate) enum OutboundDestination {
     Local(SocketAddr),
     /// A port of a local Service that the proxy itself calls as an authorizer.
     Authorizer(ServiceKey, u16),
+    /// A port of a local Service that a route of this ingress names.
+    IngressBackend(ServiceKey, u16),
 }
 
 impl OutboundDestination {
+    /// The destination that a backend of a Gateway's route stands for; `None` if it is invalid.
+    pub(crate) fn of_ingress_backend(backend: &Backend) -> Option<Self> {
+        match backend {
+            Backend::Import { service, port, .. } => {
+                Some(Self::Import(ImportPort { service: service.clone(), port: *port }))
+            }
+            Backend::Local { service, address } => {
+                Some(Self::IngressBackend(service.clone(), address.port()))
+            }
+            Backend::Invalid(_) => None,
+        }
+    }
+
     /// The port that the client dialled.
     pub(crate) fn port(&self) -> u16 {
         match self {
-            Self::Import(ImportPort { port, .. }) | Self::Authorizer(_, port) => *port,
+            Self::Import(ImportPort { port, .. })
+            | Self::Authorizer(_, port)
+            | Self::IngressBackend(_, port) => *port,
             Self::ImportEndpoint(address) | Self::Local(address) => address.port(),
         }
     }
@@ -92,18 +109,23 @@ impl ConfigSnapshot {
                 let (service, authorizer) = self.authorizers.get_key_value(service)?;
                 (service, authorizer.ports.get(port)?, authorizer.affinity)
             }
+            OutboundDestination::IngressBackend(service, port) => {
+                let (service, backend) = self.ingress.as_ref()?.backends.get_key_value(service)?;
+                (service, backend.ports.get(port)?, backend.affinity)
+            }
             OutboundDestination::Local(address) => return self.resolve_local(*address),
         };
         Some(ResolvedDestination { service: Some(service), port: Arc::clone(port), affinity })
     }
 
-    /// Resolves a backend of a port's routes. It means endpoints, so its own routes do not apply.
+    /// Resolves a backend of a port's routes. It means endpoints, so its own routes do not apply. A Gateway's routes
+    /// have no `routing`.
     ///
     /// # Errors
     /// Returns why the backend is invalid.
-    pub(crate) fn resolve_backend<'a>(
+    pub(crate) fn resolve_backend<'a, 'r>(
         &self,
-        routing: &PortRouting,
+        routing: impl Into<Option<&'r PortRouting>>,
         backend: &'a Backend,
     ) -> Result<ResolvedDestination<'a>, BackendError> {
         let found = match backend {
@@ -113,10 +135,16 @@ impl ConfigSnapshot {
                     cluster.as_ref().map_or_else(|| Arc::clone(port), |cluster| port.of_cluster(cluster));
                 Some((service, port, import.affinity))
             }),
-            Backend::Local { service, address } => {
-                let local = routing.service.local_backends.get(address);
-                local.map(|(port, affinity)| (service, Arc::clone(port), *affinity))
-            }
+            Backend::Local { service, address } => match routing.into() {
+                Some(routing) => {
+                    let local = routing.service.local_backends.get(address);
+                    local.map(|(port, affinity)| (service, Arc::clone(port), *affinity))
+                }
+                None => self.ingress.as_ref().and_then(|ingress| {
+                    let backend = ingress.backends.get(service)?;
+                    Some((service, Arc::clone(backend.ports.get(&address.port())?), backend.affinity))
+                }),
+            },
             Backend::Invalid(reason) => return Err(BackendError::Invalid(reason.clone())),
         };
         let (service, port, affinity) =
@@ -128,9 +156,9 @@ impl ConfigSnapshot {
     ///
     /// # Errors
     /// Returns why the rule has no valid backend for this draw.
-    pub(crate) fn pick_backend<'a>(
+    pub(crate) fn pick_backend<'a, 'r>(
         &self,
-        routing: &PortRouting,
+        routing: impl Into<Option<&'r PortRouting>>,
         rule: &'a Rule<Backend>,
         draw: u32,
     ) -> Result<(usize, ResolvedDestination<'a>), RouteBackendError> {
@@ -159,7 +187,9 @@ impl ConfigSnapshot {
     pub(crate) fn service_port(&self, destination: &OutboundDestination) -> Option<u16> {
         match destination {
             OutboundDestination::Import(import) => Some(import.port),
-            OutboundDestination::Authorizer(_, port) => Some(*port),
+            OutboundDestination::Authorizer(_, port) | OutboundDestination::IngressBackend(_, port) => {
+                Some(*port)
+            }
             OutboundDestination::ImportEndpoint(_) => None,
             OutboundDestination::Local(address) => {
                 matches!(**self.local.get(&address.ip())?, LocalDestination::Service(_))
@@ -197,7 +227,8 @@ impl fmt::Display for OutboundDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OutboundDestination::Import(ImportPort { service, port })
-            | OutboundDestination::Authorizer(service, port) => {
+            | OutboundDestination::Authorizer(service, port)
+            | OutboundDestination::IngressBackend(service, port) => {
                 write!(f, "port {port} of {service}")
             }
             OutboundDestination::ImportEndpoint(address) | OutboundDestination::Local(address) => {

@@ -1,16 +1,16 @@
 //! The end of a relay with one broken side: the final flush towards the other side.
 
+use super::app_stream::AppStream;
 use super::final_flush::{CloseKind, FinalFlush, follows_fin};
 use super::{DownloadState, PlainEof, RelayError, RelaySide, ReplayBuffer, UploadState};
 use crate::io::byte_count::ByteCounters;
 use crate::io::linger::end_on_drop;
-use crate::io::tcp_stream::{MAX_PLAINTEXT_CHUNK, PeerStream, poll_read_pooled};
+use crate::io::tcp_stream::{MAX_PLAINTEXT_CHUNK, PeerStream};
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use tokio::net::TcpStream;
 
 /// While a dead side's remaining data is flushed, the live side's data is read and discarded. This is the maximum number of
 /// such reads before the flush is polled again.
@@ -22,7 +22,7 @@ const DISCARDS_PER_POLL: usize = 16;
 /// # Errors
 /// Returns `broken`, unless the application closed gracefully and missed no data.
 pub(super) async fn flush_to_peer(
-    plain: &mut TcpStream,
+    plain: &mut impl AppStream,
     tls: &mut impl PeerStream,
     (up, down): (&mut UploadState, &DownloadState),
     traffic: &ByteCounters,
@@ -72,7 +72,7 @@ pub(super) async fn flush_to_peer(
 /// # Errors
 /// Returns the cause, unless the peer closed gracefully and missed no data.
 pub(super) async fn flush_to_application(
-    plain: &mut TcpStream,
+    plain: &mut impl AppStream,
     tls: &mut impl PeerStream,
     (up, down): (&UploadState, &mut DownloadState),
     traffic: &ByteCounters,
@@ -100,19 +100,20 @@ pub(super) async fn flush_to_application(
         // to another peer.
         if is_discarding && traffic.totals().1 > 0 {
             let discarded = poll_discard(&mut flush, cx, |cx| {
-                poll_read_pooled(plain, MAX_PLAINTEXT_CHUNK, cx)
+                plain
+                    .poll_read_chunk(MAX_PLAINTEXT_CHUNK, cx)
                     .map_ok(|read| read.map_or(0, |filled| filled.rest().len()))
             });
             is_discarding = discarded?.is_pending();
         }
-        flush.poll_done(written, traffic.totals(), Some(plain.as_fd()), cx).map(Ok)
+        flush.poll_done(written, traffic.totals(), Some(plain.socket().as_fd()), cx).map(Ok)
     })
     .await
     .unwrap_or_else(|_: io::Error| flush.abort());
     if flush.close() == CloseKind::Aborted {
         return Err(broken);
     }
-    end_on_drop(plain);
+    end_on_drop(plain.socket());
     Ok(())
 }
 

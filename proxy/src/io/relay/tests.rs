@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
 
 /// A TLS side that plays back a script, discards what it receives, and ends with the script.

@@ -5,7 +5,7 @@
 
 use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::{GatewayPortTarget, ImportPort, OutboundConfig, OutboundPort};
+use crate::config::snapshot::{ConfigSnapshot, GatewayPortTarget, ImportPort, OutboundConfig, OutboundPort};
 use crate::config::workload_index::{AddressOwner, UnknownSource};
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
@@ -13,6 +13,7 @@ use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
 use crate::listen::conn_limit::ConnectionLimiter;
+use crate::listen::port_listeners::PortServer;
 use crate::outbound;
 use crate::outbound::call::{CallAffinity, DelegatedCaller, OutboundCall};
 use crate::outbound::connection_route::{self, ConnectionRoute, ConnectionRouteError, read_server_name};
@@ -22,6 +23,7 @@ use crate::outbound::inspection::Inspection;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
+use imbl::OrdMap;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
@@ -52,6 +54,24 @@ pub(crate) struct GatewayPortServer {
     /// The delegated certificates for outbound calls.
     pub(crate) delegated_certs: Arc<DelegatedCertCache>,
     warned: Mutex<WarnThrottle>,
+}
+
+impl PortServer for GatewayPortServer {
+    type Target = Arc<GatewayPortTarget>;
+
+    const BIND_ERROR: &'static str = "cannot listen for pods without a proxy; retrying every second";
+
+    fn context(&self) -> &ProxyContext {
+        &self.context
+    }
+
+    fn ports(snapshot: &ConfigSnapshot) -> OrdMap<u16, Self::Target> {
+        snapshot.gateway_ports.clone()
+    }
+
+    fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr, port: u16, target: Self::Target) {
+        self.context.drain.serve(handle_connection(Arc::clone(&self), stream, from, (port, target)));
+    }
 }
 
 impl GatewayPortServer {

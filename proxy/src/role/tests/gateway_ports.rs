@@ -4,8 +4,8 @@ use super::*;
 use crate::config::snapshot::GatewayPortTarget;
 use crate::config::workload_index::{OriginsUpdate, SourceWorkload, UnknownSource};
 use crate::identity::DelegatedCertCache;
+use crate::listen::port_listeners;
 use crate::role::gateway::gateway_port::GatewayPortServer;
-use crate::role::gateway::port_listeners;
 use sealane_trust::tls::TrustDomainPolicy;
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ pub(super) async fn gateway(chain: &ProxyChain, imports: Vec<ConfigItem>) -> Tes
     );
     tokio::spawn(port_listeners::serve(port_server, LOCALHOST));
     port_listeners::wait_first_bind_attempt(&gateway.context.current).await;
-    assert_eq!(gateway.context.current.gateway_port_status.borrow().error, "");
+    assert_eq!(gateway.context.current.bind_status.borrow().error, "");
     gateway
 }
 

@@ -1,0 +1,134 @@
+//! Builds the snapshot of a Gateway. The parts whose items are unchanged are shared with the previous snapshot.
+
+use super::SnapshotBuilder;
+use super::local::ServicePort;
+use crate::config::app_protocol::{self, RequestProtocol};
+use crate::config::items::ingress::{BackendItem, IngressItems};
+use crate::config::snapshot::OutboundPort;
+use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::snapshot::ingress::{IngressBackend, IngressSnapshot, PortProtocol};
+use crate::tls::backend::BackendTlsClient;
+use crate::tls::public::ListenerTls;
+use imbl::OrdMap;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_ingress::router::Router;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A Gateway's snapshot, and the items that it was built from.
+#[derive(Debug)]
+pub(super) struct BuiltIngress {
+    pub(super) items: IngressItems,
+    pub(super) snapshot: Arc<IngressSnapshot>,
+}
+
+impl SnapshotBuilder {
+    /// The items of the Gateway, if this proxy is an ingress.
+    pub(crate) fn ingress_items(&self) -> Option<&IngressItems> {
+        self.ingress.as_ref().map(|built| &built.items)
+    }
+
+    /// Builds the Gateway; `None` unless the proxy knows its cluster, and has a workload's identity.
+    pub(super) fn build_ingress(&mut self, items: IngressItems, peers_changed: bool) -> Option<BuiltIngress> {
+        let (last, cluster) = (self.ingress.take(), self.cluster.clone()?);
+        let (namespace, account) = self.identity.current().spiffe_id.caller()?;
+        let service = ServiceKey::parse(&format!("{namespace}/{account}")).ok()?;
+        let gateway = &items.gateway.parsed;
+        let listeners = &gateway.listeners;
+        let same_listeners = last.as_ref().filter(|last| Arc::ptr_eq(&last.items.gateway, &items.gateway));
+        let router = match same_listeners.filter(|last| last.items.hosts.ptr_eq(&items.hosts)) {
+            Some(last) => Arc::clone(&last.snapshot.router),
+            None => {
+                let hosts =
+                    items.hosts.iter().filter_map(|(key, item)| Some((key, item.parsed.as_ref().ok()?)));
+                Arc::new(Router::new(listeners, hosts))
+            }
+        };
+        let same_keys = last.as_ref().is_some_and(|last| last.items.certificates.ptr_eq(&items.certificates));
+        let tls = match same_listeners.filter(|_| same_keys) {
+            Some(last) => last.snapshot.tls.clone(),
+            None => listener_tls(&items, last.as_ref().map(|last| &*last.snapshot)),
+        };
+        let mut backends = last.as_ref().map(|last| last.snapshot.backends.clone()).unwrap_or_default();
+        for key in last.iter().flat_map(|last| last.snapshot.backends.keys()) {
+            if items.backends.get(key).is_none_or(|item| item.parsed.is_err()) {
+                backends.remove(key);
+            }
+        }
+        for (key, item) in &items.backends {
+            let Ok(backend) = &item.parsed else { continue };
+            let is_same = last
+                .as_ref()
+                .and_then(|last| last.items.backends.get(key))
+                .is_some_and(|last| Arc::ptr_eq(last, item));
+            if !is_same || peers_changed || !same_keys && !backend.tls.is_empty() {
+                let built =
+                    self.ingress_backend(&cluster, backend, &items, backends.get(key).map(Arc::as_ref));
+                backends.insert(key.clone(), Arc::new(built));
+            }
+        }
+        let snapshot = Arc::new(IngressSnapshot {
+            service,
+            router,
+            settings: gateway.settings.clone(),
+            trusted: gateway.trusted.clone(),
+            ports: listeners
+                .iter()
+                .map(|listener| (listener.port, PortProtocol::of(listener.protocol)))
+                .collect(),
+            listeners: Arc::clone(listeners),
+            tls,
+            backends,
+            rate_limit: items.rate_limit(),
+        });
+        Some(BuiltIngress { items, snapshot })
+    }
+
+    fn ingress_backend(
+        &mut self,
+        cluster: &ClusterName,
+        item: &BackendItem,
+        items: &IngressItems,
+        last: Option<&IngressBackend>,
+    ) -> IngressBackend {
+        let service = &item.service.service;
+        let routing =
+            item.service.routing.as_ref().map(|routing| self.routing(routing, last.map(|last| &last.ports)));
+        let mut ports = BTreeMap::new();
+        for (port, endpoints) in &item.service.ports {
+            let choices = self.endpoint_choices(ServicePort { cluster, service, port: port.port }, endpoints);
+            let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
+            outbound.request_protocol = RequestProtocol::of(port);
+            outbound.health =
+                self.port_health(OutboundDestination::IngressBackend(service.clone(), port.port));
+            outbound.backend_tls = item.tls.get(&port.port).map(|policy| {
+                let certificate =
+                    policy.client_certificate.as_deref().and_then(|name| items.certificate(name));
+                Arc::new(BackendTlsClient::new(policy.clone(), certificate))
+            });
+            routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
+            ports.insert(port.port, Arc::new(outbound));
+        }
+        IngressBackend { ports, affinity: item.service.affinity }
+    }
+}
+
+/// The TLS configuration of each listener that can complete a handshake. An unchanged one keeps its session tickets valid.
+fn listener_tls(items: &IngressItems, last: Option<&IngressSnapshot>) -> OrdMap<String, Arc<ListenerTls>> {
+    let mut all = OrdMap::new();
+    for listener in items.gateway.parsed.listeners.iter() {
+        let keys: Vec<_> = listener.certificates.iter().filter_map(|name| items.certificate(name)).collect();
+        let built = match last.and_then(|last| last.tls.get(&listener.name)) {
+            _ if keys.is_empty() => continue,
+            Some(last) if last.is_for(listener, &keys) => Ok(Arc::clone(last)),
+            _ => ListenerTls::new(listener, keys).map(Arc::new),
+        };
+        match built {
+            Ok(tls) => drop(all.insert(listener.name.clone(), tls)),
+            Err(error) => {
+                tracing::warn!(listener = listener.name, %error, "a listener refuses all TLS handshakes")
+            }
+        }
+    }
+    all
+}

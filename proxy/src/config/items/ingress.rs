@@ -1,0 +1,188 @@
+//! The items of a Gateway. A delta parses only the items that it changes, and the others keep their pointers.
+
+use super::local::{self, LocalServiceItem};
+use crate::authz::rate_limit::RateLimit;
+use crate::tls::public::certified_key;
+use imbl::OrdMap;
+use rustls::sign::CertifiedKey;
+use sealane_core::name::ServiceKey;
+use sealane_core::net::cidr::Cidr;
+use sealane_ingress::config::{BackendTls, GatewayConfig, Listener, VirtualHostKey};
+use sealane_ingress::router::{HostTables, index_tables};
+use sealane_ingress::settings::IngressSettings;
+use sealane_proto::InvalidMessage;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// An item with its message, which is kept for saving.
+pub(crate) struct Item<M, T> {
+    message: M,
+    pub(crate) parsed: T,
+}
+
+impl<M, T> fmt::Debug for Item<M, T> {
+    /// Shows nothing, because a message may have a private key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Item").finish_non_exhaustive()
+    }
+}
+
+/// Items by their key. An invalid item is reported, and counts as absent.
+type ItemMap<K, M, T> = OrdMap<K, Arc<Item<M, Result<T, InvalidMessage>>>>;
+
+/// The listeners and settings.
+pub(crate) struct GatewayItem {
+    pub(crate) listeners: Arc<[Listener]>,
+    pub(crate) settings: IngressSettings,
+    pub(crate) trusted: Vec<Cidr>,
+}
+
+/// A Service of the Gateway's own cluster.
+pub(crate) struct BackendItem {
+    pub(crate) service: LocalServiceItem,
+    /// The BackendTLSPolicies, by Service port.
+    pub(crate) tls: BTreeMap<u16, BackendTls>,
+}
+
+/// All items of a Gateway. Clones share them.
+#[derive(Debug, Clone)]
+pub(crate) struct IngressItems {
+    pub(crate) gateway: Arc<Item<Vec<u8>, GatewayItem>>,
+    pub(crate) hosts: ItemMap<VirtualHostKey, Vec<u8>, HostTables>,
+    pub(crate) certificates: ItemMap<String, wire::IngressCertificate, Arc<CertifiedKey>>,
+    pub(crate) backends: ItemMap<ServiceKey, wire::IngressBackend, BackendItem>,
+    rate_limit: Option<wire::RateLimit>,
+}
+
+/// The key of a virtual host, which can be read even if its tables are invalid.
+#[derive(serde::Deserialize)]
+struct KeyOnly {
+    key: VirtualHostKey,
+}
+
+impl IngressItems {
+    /// The items after a delta. A full delta deletes those that it lacks.
+    ///
+    /// # Errors
+    /// Fails if the listeners, the settings or the key of an item are invalid.
+    pub(crate) fn merge(
+        previous: Option<&Self>,
+        delta: wire::IngressDelta,
+        is_full: bool,
+    ) -> Result<Self, InvalidMessage> {
+        let gateway = match (delta.gateway, previous) {
+            (Some(message), _) => Arc::new(Item { parsed: gateway(&message)?, message }),
+            (None, Some(previous)) => Arc::clone(&previous.gateway),
+            (None, None) => return Err(InvalidMessage::new("ingress.gateway", "is missing")),
+        };
+        let kept = previous.filter(|_| !is_full).cloned();
+        let (mut hosts, mut certificates, mut backends) =
+            kept.map(|kept| (kept.hosts, kept.certificates, kept.backends)).unwrap_or_default();
+        for key in &delta.deleted_virtual_hosts {
+            hosts.remove(&json::<VirtualHostKey>(key, "ingress.deleted_virtual_hosts")?);
+        }
+        for name in &delta.deleted_certificates {
+            certificates.remove(name);
+        }
+        for key in delta.deleted_backends {
+            backends.remove(&field::inner::<ServiceKey>(key, "ingress.deleted_backends")?);
+        }
+        for message in delta.virtual_hosts {
+            let KeyOnly { key } = json(&message, "ingress.virtual_hosts")?;
+            let item = reuse_or_parse(previous.and_then(|it| it.hosts.get(&key)), message, |message| {
+                json(message, &format!("the routes of {}", key.hostname)).map(index_tables)
+            });
+            hosts.insert(key, item);
+        }
+        for message in delta.certificates {
+            let (name, is_invalid_secret) = (message.name.clone(), message.chain.is_empty());
+            let last = previous.and_then(|it| it.certificates.get(&name));
+            let item = if is_invalid_secret {
+                last.cloned()
+            } else {
+                Some(reuse_or_parse(last, message, certificate))
+            };
+            certificates.extend(item.map(|item| (name, item)));
+        }
+        for message in delta.backends {
+            let key = message.service.as_ref().and_then(|service| service.service.clone());
+            let key: ServiceKey = field::required(key, "ingress.backends.service")?;
+            let item = reuse_or_parse(previous.and_then(|it| it.backends.get(&key)), message, |message| {
+                backend(message).map_err(|error| error.within(&format!("ingress.backends[{key}]")))
+            });
+            backends.insert(key, item);
+        }
+        Ok(IngressItems { gateway, hosts, certificates, backends, rate_limit: delta.rate_limit })
+    }
+
+    /// The certificate of a Secret, if there is a valid one.
+    pub(crate) fn certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        self.certificates.get(name)?.parsed.as_ref().ok().cloned()
+    }
+
+    pub(crate) fn rate_limit(&self) -> Option<Arc<RateLimit>> {
+        RateLimit::from_wire(self.rate_limit.clone())
+    }
+
+    /// The error of the first invalid item.
+    pub(crate) fn error(&self) -> Option<&InvalidMessage> {
+        let hosts = self.hosts.values().map(|item| item.parsed.as_ref().err());
+        let certificates = self.certificates.values().map(|item| item.parsed.as_ref().err());
+        let backends = self.backends.values().map(|item| item.parsed.as_ref().err());
+        hosts.chain(certificates).chain(backends).flatten().next()
+    }
+
+    /// A full delta with all items, including the private keys.
+    pub(crate) fn to_wire(&self) -> wire::IngressDelta {
+        wire::IngressDelta {
+            gateway: Some(self.gateway.message.clone()),
+            virtual_hosts: self.hosts.values().map(|item| item.message.clone()).collect(),
+            certificates: self.certificates.values().map(|item| item.message.clone()).collect(),
+            backends: self.backends.values().map(|item| item.message.clone()).collect(),
+            rate_limit: self.rate_limit.clone(),
+            ..wire::IngressDelta::default()
+        }
+    }
+}
+
+fn reuse_or_parse<M: PartialEq, T>(
+    last: Option<&Arc<Item<M, T>>>,
+    message: M,
+    parse: impl FnOnce(&M) -> T,
+) -> Arc<Item<M, T>> {
+    match last {
+        Some(last) if last.message == message => Arc::clone(last),
+        _ => Arc::new(Item { parsed: parse(&message), message }),
+    }
+}
+
+fn json<T: DeserializeOwned>(bytes: &[u8], name: &str) -> Result<T, InvalidMessage> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| InvalidMessage::new(name, format!("cannot be read, so upgrade the proxy: {error}")))
+}
+
+fn gateway(message: &[u8]) -> Result<GatewayItem, InvalidMessage> {
+    let config: GatewayConfig = json(message, "ingress.gateway")?;
+    let trusted: Result<_, _> =
+        config.settings.trusted_proxies.iter().map(|text| text.parse::<Cidr>()).collect();
+    let trusted = trusted.map_err(|_| InvalidMessage::new("trustedProxies", "must contain only CIDRs"))?;
+    Ok(GatewayItem { listeners: config.listeners.into(), settings: config.settings, trusted })
+}
+
+fn certificate(message: &wire::IngressCertificate) -> Result<Arc<CertifiedKey>, InvalidMessage> {
+    certified_key(&message.chain, &message.key).map_err(|error| {
+        InvalidMessage::new("ingress.certificates", format!("cannot use {}: {error}", message.name))
+    })
+}
+
+fn backend(message: &wire::IngressBackend) -> Result<BackendItem, InvalidMessage> {
+    let tls = message.tls.iter().map(|(port, bytes)| Ok((field::port(*port, "tls")?, json(bytes, "tls")?)));
+    Ok(BackendItem {
+        service: local::service(message.service.clone().unwrap_or_default())?,
+        tls: tls.collect::<Result<_, InvalidMessage>>()?,
+    })
+}

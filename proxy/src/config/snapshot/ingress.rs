@@ -1,0 +1,90 @@
+//! The part of the snapshot for the role `ingress`.
+
+use super::OutboundPort;
+use crate::authz::rate_limit::RateLimit;
+use crate::tls::public::ListenerTls;
+use imbl::OrdMap;
+use sealane_core::model::service::SessionAffinity;
+use sealane_core::name::ServiceKey;
+use sealane_core::net::cidr::Cidr;
+use sealane_ingress::config::{Listener, ListenerProtocol};
+use sealane_ingress::router::Router;
+use sealane_ingress::settings::IngressSettings;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// A Gateway, prepared for use. Its access policies are the snapshot's `own_access`.
+#[derive(Debug, Clone)]
+pub(crate) struct IngressSnapshot {
+    /// The service under which requests without a backend are counted.
+    pub(crate) service: ServiceKey,
+    /// The listeners and their routes. The pointer changes only with them.
+    pub(crate) router: Arc<Router>,
+    pub(crate) settings: IngressSettings,
+    /// The peers whose forwarded headers and PROXY headers are believed.
+    pub(crate) trusted: Vec<Cidr>,
+    /// The ports to listen on.
+    pub(crate) ports: OrdMap<u16, PortProtocol>,
+    pub(crate) listeners: Arc<[Listener]>,
+    /// The TLS configuration of each listener that has a certificate, by the listener's name.
+    pub(crate) tls: OrdMap<String, Arc<ListenerTls>>,
+    /// The Services of the Gateway's own cluster that its routes name.
+    pub(crate) backends: OrdMap<ServiceKey, Arc<IngressBackend>>,
+    pub(crate) rate_limit: Option<Arc<RateLimit>>,
+}
+
+impl IngressSnapshot {
+    /// Whether a peer is a trusted proxy.
+    pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
+        self.trusted.iter().any(|range| range.contains(peer))
+    }
+
+    /// Whether a listener has the certificate that it needs.
+    pub(crate) fn can_serve(&self, listener: &Listener) -> bool {
+        !terminates_tls(listener) || self.tls.contains_key(&listener.name)
+    }
+}
+
+pub(crate) fn terminates_tls(listener: &Listener) -> bool {
+    matches!(listener.protocol, ListenerProtocol::Https | ListenerProtocol::TlsTerminate)
+}
+
+/// What the connections to a port begin with. All listeners of a port agree on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PortProtocol {
+    Http,
+    Tls,
+    Tcp,
+}
+
+impl PortProtocol {
+    pub(crate) fn of(protocol: ListenerProtocol) -> Self {
+        match protocol {
+            ListenerProtocol::Http => Self::Http,
+            ListenerProtocol::Https | ListenerProtocol::TlsPassthrough | ListenerProtocol::TlsTerminate => {
+                Self::Tls
+            }
+            ListenerProtocol::Tcp => Self::Tcp,
+        }
+    }
+}
+
+impl fmt::Display for PortProtocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Http => "HTTP",
+            Self::Tls => "TLS",
+            Self::Tcp => "TCP",
+        })
+    }
+}
+
+/// A Service of the Gateway's own cluster. It needs no cluster IP.
+#[derive(Debug)]
+pub(crate) struct IngressBackend {
+    /// The Service's TCP ports, with its TrafficPolicy.
+    pub(crate) ports: BTreeMap<u16, Arc<OutboundPort>>,
+    pub(crate) affinity: SessionAffinity,
+}
