@@ -98,6 +98,10 @@ fn of_condition(
         ("Enforced", _) if has_reason(condition, "DenyOnServicePort") => {
             (NoEffect, "names the wrong port", "the deny rule does not stop callers of that Service")
         }
+        ("Enforced", _) if has_reason(condition, "NoGateway") => {
+            let cause = format!("has no target: {}", condition.message);
+            return Some(finding(key, NoEffect, "spec.targetRef", &cause, "the policy refuses no client"));
+        }
         ("Enforced", _) if has_reason(condition, "NoRules") => (Unused, "is empty", "it restricts no caller"),
         ("Shadowed", "True") => {
             (Unused, "overlaps a broader rule", "callers that match both rules skip the stricter one")

@@ -164,9 +164,11 @@ fn access_policy(
     services: &BTreeSet<ServiceKey>,
     conditions: Vec<ConditionDraft>,
 ) -> ConfigObject {
-    let mut description = vec![match policy.selector.is_empty() {
-        true => "applies to all pods".to_owned(),
-        false => format!("applies to the pods with {}", policy.selector),
+    let mut description = vec![match policy.target.gateway() {
+        Some(name) => format!("applies to the clients of the Gateway {name}"),
+        None if !policy.target.has_pods() => "applies to the clients of all Gateways".to_owned(),
+        None if policy.selector.is_empty() => "applies to all pods".to_owned(),
+        None => format!("applies to the pods with {}", policy.selector),
     }];
     description.extend(policy.mtls.map(|mode| format!("mTLS: {mode:?}")));
     description.extend(policy.access.as_deref().into_iter().flat_map(describe_access));

@@ -1,6 +1,6 @@
 //! One version of a route or a policy, and the difference between two.
 
-use crate::index::policy::PodSelector;
+use crate::index::policy::{PodSelector, PolicyTarget};
 use crate::index::{ClusterIndex, IndexedObjectKey, PolicyKey};
 use sealane_core::name::ServiceKey;
 use sealane_proto::MAX_CHANGED_SERVICES;
@@ -108,6 +108,9 @@ impl ObjectVersion {
     fn services(&self, index: &ClusterIndex) -> Vec<ServiceKey> {
         let spec = self.spec();
         if self.kind == ACCESS_POLICY_KIND {
+            if !PolicyTarget::of_spec(&spec).has_pods() {
+                return Vec::new();
+            }
             let selector = PodSelector::deserialize(&spec["podSelector"]).unwrap_or_default();
             let Ok(namespace) = self.namespace.parse() else { return Vec::new() };
             let key = PolicyKey { namespace, name: self.name.clone() };

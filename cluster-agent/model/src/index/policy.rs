@@ -1,4 +1,4 @@
-//! AccessPolicies (`sealane.dev/v1alpha1`): who may call which pods, and whether callers have to encrypt.
+//! AccessPolicies (`sealane.dev/v1alpha1`): who may call which pods and Gateways, and whether callers have to encrypt.
 //!
 //! Invariant: an invalid policy admits no caller and rejects plaintext. If it may hold a deny, it denies every caller.
 
@@ -14,6 +14,7 @@ mod scope;
 mod selector;
 mod service_ports;
 mod subject;
+mod target;
 mod token;
 
 pub(super) use authorizer_cycles::AuthorizerPolicies;
@@ -24,6 +25,7 @@ pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
 pub use service_ports::DeniedServicePort;
 pub use subject::PolicySubject;
+pub use target::PolicyTarget;
 
 use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};
 use sealane_core::name::{Namespace, ServiceKey};
@@ -72,6 +74,8 @@ pub enum PodMtlsMode {
 /// The fields of an AccessPolicy that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexedPolicy {
+    /// Whether the policy applies to pods or to a Gateway.
+    pub target: PolicyTarget,
     /// Selects the pods that the policy applies to, in its namespace or in the whole cluster.
     pub selector: PodSelector,
     /// The rules that allow or deny callers of the selected pods; `None` if the policy restricts no caller.
@@ -122,6 +126,12 @@ impl IndexedPolicy {
                 "has neither rules nor mtls; to admit every caller, delete the policy",
             ));
         }
+        if self.target == PolicyTarget::Pods && previous.errors.is_empty() && !previous.target.has_pods() {
+            return Some(FieldError::new(
+                "spec.targetRef",
+                "was removed; to protect pods, create a policy with another name",
+            ));
+        }
         let reason = "has an empty value where the previous version had one; fill it in, or remove the field";
         self.selector.is_emptied(&previous.selector).then(|| FieldError::new("spec.podSelector", reason))
     }
@@ -129,7 +139,8 @@ impl IndexedPolicy {
     /// Whether the policy selects a pod. An endpoint without a pod has no labels, so only a namespace-wide policy applies to
     /// it.
     fn selects(&self, labels: Option<&PodLabels>) -> bool {
-        self.selector.is_empty() || labels.is_some_and(|labels| self.selector.selects(labels))
+        self.target.has_pods()
+            && (self.selector.is_empty() || labels.is_some_and(|labels| self.selector.selects(labels)))
     }
 }
 
@@ -245,7 +256,10 @@ impl ClusterIndex {
 
     pub(super) fn put_policy(&mut self, key: PolicyKey, mut policy: IndexedPolicy) -> AffectedKeys {
         let previous = self.authorizer_policies.get(&key).or_else(|| self.policies.get(&key));
-        // The mistake may be what removed the deny.
+        // The mistake may be what changed the target, or removed the deny.
+        if let Some(previous) = previous.filter(|_| !policy.errors.is_empty()) {
+            policy.target = policy.target.union(&previous.target);
+        }
         if let Some(mode) = policy.mode().filter(|_| !policy.errors.is_empty())
             && previous.is_some_and(IndexedPolicy::may_deny)
         {

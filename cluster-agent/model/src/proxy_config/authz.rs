@@ -56,15 +56,40 @@ fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
 }
 
 fn rule(rule: &AccessRule) -> wire::AccessRule {
-    let AccessRule { identities, clusters, namespaces, ports, methods, paths, token, authorizer, action: _ } =
-        rule.clone();
+    let AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        hosts,
+        addresses,
+        ports,
+        methods,
+        paths,
+        token,
+        authorizer,
+        action: _,
+    } = rule.clone();
     let ports = ports.into_iter().map(u32::from).collect();
+    let hosts = hosts.iter().map(ToString::to_string).collect();
+    let addresses = addresses.iter().map(ToString::to_string).collect();
     let paths = paths.iter().map(ToString::to_string).collect();
     let (token, authorizer) = (token.as_deref().map(token_rule), authorizer.as_deref().map(self::authorizer));
     let deny = rule
         .is_deny()
         .then(|| wire::DenyAction { exceptions: rule.exceptions().iter().map(self::rule).collect() });
-    wire::AccessRule { identities, clusters, namespaces, ports, methods, paths, token, authorizer, deny }
+    wire::AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        hosts,
+        addresses,
+        ports,
+        methods,
+        paths,
+        token,
+        authorizer,
+        deny,
+    }
 }
 
 fn token_rule(token: &TokenRule) -> wire::TokenRule {

@@ -6,7 +6,7 @@
 use super::documents::{DocumentSubject, ParsedDocument, parse_document};
 use super::split::{ObjectText, entries, split_objects, unique_entry};
 use super::yaml::untyped;
-use sealane_agent_model::index::policy::{AccessPolicyObject, PodSelector, resembles_deny_key};
+use sealane_agent_model::index::policy::{AccessPolicyObject, PodSelector, PolicyTarget, resembles_deny_key};
 use sealane_agent_model::index::{FieldErrors, IndexedObject, IndexedObjectKey, IndexedPolicy, PolicyKey};
 use sealane_core::name::Namespace;
 use sealane_core::text::is_likely_typo;
@@ -33,9 +33,9 @@ pub(super) fn placeholders(file: &str, text: &str, effective: &FileObjects) -> V
     let objects = pieces.chunk_by(|_, next| !has_kind(&next.text) && !names_policy_kind(&next.text));
     let placeholder = |(at, pieces): (usize, &[ObjectText<'_>])| {
         let text = pieces.iter().map(|piece| &*piece.text).collect::<Vec<_>>().join("\n");
-        let DenyScope { namespace, selector, mode } = unenforced_deny(&text, effective)?;
+        let DenyScope { namespace, selection, mode } = unenforced_deny(&text, effective)?;
         let key = PolicyKey { namespace, name: format!("{PLACEHOLDER_PREFIX}{file}:{}", at + 1) };
-        let policy = denying_all(&key, selector, mode, PLACEHOLDER_REASON);
+        let policy = denying_all(&key, selection, mode, PLACEHOLDER_REASON);
         Some((pieces.first()?.document, IndexedObject::Policy(key, policy)))
     };
     objects.enumerate().filter_map(placeholder).collect()
@@ -47,38 +47,47 @@ pub(super) fn merge_duplicate(first: IndexedObject, other: &IndexedObject) -> In
         (IndexedObject::Policy(key, policy), IndexedObject::Policy(_, other))
             if other.mode() == Some(PolicyMode::Enforce) && other.may_deny() && !covers(policy, other) =>
         {
-            let selector = common_selector(&policy.selector, Some(other));
+            let selection = common_selection(policy, Some(other));
             let reason = "another file defines it with another deny; remove one of the definitions";
-            IndexedObject::Policy(key.clone(), denying_all(key, selector, PolicyMode::Enforce, reason))
+            IndexedObject::Policy(key.clone(), denying_all(key, selection, PolicyMode::Enforce, reason))
         }
         _ => first,
     }
 }
 
-fn denying_all(key: &PolicyKey, selector: PodSelector, mode: PolicyMode, reason: &str) -> IndexedPolicy {
-    let mut policy = IndexedPolicy { selector, errors: vec![reason.to_owned()], ..IndexedPolicy::default() };
+fn denying_all(key: &PolicyKey, selection: Selection, mode: PolicyMode, reason: &str) -> IndexedPolicy {
+    let Selection { target, selector } = selection;
+    let mut policy =
+        IndexedPolicy { target, selector, errors: vec![reason.to_owned()], ..IndexedPolicy::default() };
     policy.deny_all(key, mode);
     policy
 }
 
-/// Whether `policy` applies the denies of `other` to all pods that `other` selects.
+/// Whether `policy` applies the denies of `other` to everything that `other` applies to.
 pub(super) fn covers(policy: &IndexedPolicy, other: &IndexedPolicy) -> bool {
-    policy.has_denies_of(other) && (policy.selector.is_empty() || policy.selector == other.selector)
+    policy.has_denies_of(other)
+        && policy.target.union(&other.target) == policy.target
+        && (policy.selector.is_empty() || policy.selector == other.selector)
 }
 
-/// A selector for the pods of two versions of a policy: all pods if the versions disagree.
-fn common_selector(selector: &PodSelector, other: Option<&IndexedPolicy>) -> PodSelector {
-    if other.is_none_or(|other| other.selector == *selector) {
-        selector.clone()
-    } else {
-        PodSelector::default()
-    }
+/// The pods or Gateways that a policy applies to.
+struct Selection {
+    target: PolicyTarget,
+    selector: PodSelector,
+}
+
+/// What two versions of a policy apply to together. If their selectors disagree, that is all pods.
+fn common_selection(policy: &IndexedPolicy, other: Option<&IndexedPolicy>) -> Selection {
+    let other = other.unwrap_or(policy);
+    let selector =
+        if other.selector == policy.selector { policy.selector.clone() } else { PodSelector::default() };
+    Selection { target: policy.target.union(&other.target), selector }
 }
 
 /// Where and how a rejected document's deny may have been meant to apply.
 struct DenyScope {
     namespace: Namespace,
-    selector: PodSelector,
+    selection: Selection,
     mode: PolicyMode,
 }
 
@@ -109,10 +118,7 @@ fn unenforced_deny(text: &str, effective: &FileObjects) -> Option<DenyScope> {
     let modes = loose_fields(text).filter(|(key, _)| *key == "mode").map(|(_, mode)| mode);
     Some(DenyScope {
         namespace: intended_namespace(text, key.as_ref())?,
-        selector: common_selector(
-            &recover_selector(text).unwrap_or_default(),
-            key.as_ref().and_then(version_of),
-        ),
+        selection: common_selection(&recover_selection(text), key.as_ref().and_then(version_of)),
         mode: if modes.eq(["Audit"]) { PolicyMode::Audit } else { PolicyMode::Enforce },
     })
 }
@@ -134,7 +140,7 @@ fn unenforced_in_parsed(
         }
     };
     let mode = policy.mode().filter(|_| may_deny)?;
-    Some(DenyScope { namespace, selector: common_selector(&policy.selector, effective), mode })
+    Some(DenyScope { namespace, selection: common_selection(policy, effective), mode })
 }
 
 /// The `key: value` pairs of a text that may not be valid YAML or JSON, without comments, quotes and nesting.
@@ -175,11 +181,24 @@ fn intended_namespace(text: &str, key: Option<&PolicyKey>) -> Option<Namespace> 
     Namespace::parse(&written.map_or("default", |(_, value)| value).to_lowercase()).ok()
 }
 
-/// The `podSelector` of a document in block style that is damaged elsewhere.
-fn recover_selector(text: &str) -> Option<PodSelector> {
+/// A policy with the target and the selector that a damaged document may have meant.
+fn recover_selection(text: &str) -> IndexedPolicy {
+    let selector = recover_field(text, "podSelector").unwrap_or_default().selector;
+    let target = match recover_field(text, "targetRef") {
+        Some(policy) if loose_fields(text).all(|(key, _)| key != "podSelector") => policy.target,
+        _ if loose_fields(text).any(|(key, _)| PolicyTarget::is_gateway_key(key)) => {
+            PolicyTarget::PodsAndGateways
+        }
+        _ => PolicyTarget::Pods,
+    };
+    IndexedPolicy { target, selector, ..IndexedPolicy::default() }
+}
+
+/// A policy with one field of `spec`, from a document in block style that is damaged elsewhere.
+fn recover_field(text: &str, name: &str) -> Option<IndexedPolicy> {
     let (_, spec) = unique_entry(&entries(text), "spec")?.split_once('\n')?;
-    let spec: Value = untyped(unique_entry(&entries(spec), "podSelector")?).ok()?;
+    let spec: Value = untyped(unique_entry(&entries(spec), name)?).ok()?;
     let object: AccessPolicyObject =
         serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec})).ok()?;
-    Some(IndexedPolicy::reduce(object, &mut FieldErrors::new()).ok()?.1.selector)
+    Some(IndexedPolicy::reduce(object, &mut FieldErrors::new()).ok()?.1)
 }

@@ -49,7 +49,7 @@ impl IndexedPolicy {
 
     fn fail_closed(&mut self, access: AccessPolicy) {
         self.access = Some(Arc::new(access));
-        self.mtls = Some(PodMtlsMode::Strict);
+        self.mtls = self.target.has_pods().then_some(PodMtlsMode::Strict);
         self.key_sources.clear();
     }
 }
@@ -78,7 +78,7 @@ pub(super) fn may_hold_deny(spec: &Value, header_errors: &[FieldError]) -> bool 
     };
     let field_may_deny = |(name, value): (&String, &Value)| match resembles(name, &["rules"]) {
         true => !value.is_null() && value.as_array().is_none_or(|rules| !rules.iter().all(is_allow_rule)),
-        false => !resembles(name, &["podselector", "mode", "mtls"]),
+        false => !resembles(name, &["podselector", "targetref", "mode", "mtls"]),
     };
     header_errors.iter().any(may_be_rules)
         || has_deny_key(spec)

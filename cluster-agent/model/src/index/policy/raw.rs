@@ -4,7 +4,8 @@ use super::fields::{MAX_LIST_ITEMS, NO_VALUE_ERROR};
 use super::header::misplaced_labels;
 use super::invalid::may_hold_deny;
 use super::rule::RuleParser;
-use super::{IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey};
+use super::target::check_target_ref;
+use super::{IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey, PolicyTarget};
 use crate::index::last_applied::spec_with_nulls;
 use crate::index::{FieldError, FieldErrors, describe_parse_error, millis, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -44,7 +45,10 @@ impl IndexedPolicy {
         let written = object.spec.map(|stored| spec_with_nulls(&meta, stored)).unwrap_or_default();
         let may_hold_deny = may_hold_deny(&written, &object.header_flaws);
         let spec_json = written.to_string().into();
+        let (target, target_error) =
+            (PolicyTarget::of_spec(&written), check_target_ref(&written, &key.namespace).err());
         let mut spec = PolicySpecParser::of(written);
+        spec.errors.extend(target_error);
         // The default `mode`, `Enforce`, is the strictest one, so a `null` mode is safe to treat as unset.
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
@@ -61,11 +65,13 @@ impl IndexedPolicy {
         ];
         let mtls = spec.take_enum("mtls", mtls_modes, PodMtlsMode::Strict);
         let mut rule_parser = RuleParser::new(&key.namespace, millis(meta.creation_timestamp));
+        rule_parser.is_for_gateway = spec.fields.remove("targetRef").is_some();
         let rules = spec.rules(&mut rule_parser);
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
         let mode = mode.unwrap_or(PolicyMode::Enforce);
         let access = |rules| AccessPolicy { name: key.to_string(), mode, rules };
         let mut policy = IndexedPolicy {
+            target,
             selector,
             access: rules.map(access).map(Arc::new),
             key_sources: rule_parser.key_sources,

@@ -9,8 +9,10 @@ use super::fields::{Fields, ValueError, port};
 use super::token::parse_token;
 use crate::index::FieldError;
 use sealane_core::name::{ClusterName, Namespace};
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use sealane_route::access::{AccessRule, PathPattern, RuleAction, TokenRule, is_method};
+use sealane_route::hostname::HostPattern;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +23,10 @@ const MAX_EXCEPTIONS: usize = 16;
 const MAX_KEY_SOURCES: usize = 16;
 const MAX_IDENTITY_BYTES: usize = 2048;
 
-pub(super) const CONNECTION_FIELDS: &[&str] = &["identities", "clusters", "namespaces", "ports"];
+pub(super) const CONNECTION_FIELDS: &[&str] =
+    &["identities", "clusters", "namespaces", "ports", "hosts", "addresses"];
+const IDENTITY_FIELDS: &[&str] = &["identities", "clusters", "namespaces"];
+pub(super) const GATEWAY_CLIENT_FIELDS: &[&str] = &["hosts", "addresses"];
 pub(super) const REQUEST_FIELDS: &[&str] = &["methods", "paths"];
 pub(super) const CREDENTIAL_FIELDS: &[&str] = &["token", "authorizer"];
 const EXCEPTION_FIELDS: &[&str] = &["except", "exceptAny"];
@@ -34,12 +39,13 @@ const CREDENTIALS_IN_DENY_ERROR: &str =
 pub(super) struct RuleParser<'a> {
     namespace: &'a Namespace,
     policy_created: Millis,
+    pub(super) is_for_gateway: bool,
     pub(super) key_sources: BTreeMap<String, KeySource>,
 }
 
 impl<'a> RuleParser<'a> {
     pub(super) fn new(namespace: &'a Namespace, policy_created: Millis) -> Self {
-        RuleParser { namespace, policy_created, key_sources: BTreeMap::new() }
+        RuleParser { namespace, policy_created, is_for_gateway: false, key_sources: BTreeMap::new() }
     }
 
     /// Parses the rule at the field `path`.
@@ -72,7 +78,7 @@ impl<'a> RuleParser<'a> {
             rule.authorizer =
                 Some(Arc::new(parse_authorizer(&authorizer, self.namespace, self.policy_created)?));
         }
-        check_http(http, rule, "needs methods or paths, or a token or an authorizer")
+        self.check_http(http, rule, "needs methods or paths, or a token or an authorizer")
     }
 
     fn deny(&mut self, deny: &Fields<'_>) -> Result<AccessRule, FieldError> {
@@ -85,6 +91,11 @@ impl<'a> RuleParser<'a> {
         let action = RuleAction::Deny { exceptions: self.exceptions(deny)? };
         let Some(http) = deny.object("http")? else {
             let reason = "must say what it denies; a deny for every caller has `identities: [\"*\"]`";
+            let reason = if self.is_for_gateway {
+                "must name the hosts, addresses or ports that it denies"
+            } else {
+                reason
+            };
             return Ok(AccessRule { action, ..self.nonempty_conditions(deny, reason)? });
         };
         deny.forbid(CONNECTION_FIELDS, "is beside http; move it into http, or into except")?;
@@ -93,7 +104,7 @@ impl<'a> RuleParser<'a> {
         http.allow_only(&[CONNECTION_FIELDS, REQUEST_FIELDS])?;
         let reason = "needs methods or paths, unless an exception has methods, paths or a token; \
                       to deny connections, write its fields directly under deny";
-        check_http(&http, AccessRule { action, ..self.conditions(&http)? }, reason)
+        self.check_http(&http, AccessRule { action, ..self.conditions(&http)? }, reason)
     }
 
     fn exceptions(&mut self, deny: &Fields<'_>) -> Result<Vec<AccessRule>, FieldError> {
@@ -126,18 +137,40 @@ impl<'a> RuleParser<'a> {
 
     /// Reads the fields that a call must match. The caller has checked which of them are allowed here.
     fn conditions(&mut self, fields: &Fields<'_>) -> Result<AccessRule, FieldError> {
+        match self.is_for_gateway {
+            true => fields
+                .forbid(IDENTITY_FIELDS, "a Gateway's client has no identity; use addresses or a token")?,
+            false => fields.forbid(GATEWAY_CLIENT_FIELDS, "needs spec.targetRef with a Gateway")?,
+        }
         Ok(AccessRule {
             identities: fields.list("identities", identity_pattern)?,
             clusters: fields
                 .list("clusters", |name: &str| ClusterName::parse(name).map(|_| name.to_owned()))?,
             namespaces: fields
                 .list("namespaces", |name: &str| Namespace::parse(name).map(|_| name.to_owned()))?,
+            hosts: fields.list("hosts", HostPattern::parse)?,
+            addresses: fields.list("addresses", address_range)?,
             ports: fields.list("ports", port)?,
             methods: fields.list("methods", method)?,
             paths: fields.list("paths", PathPattern::parse)?,
             token: fields.object("token")?.map(|token| self.token(&token)).transpose()?,
             ..AccessRule::default()
         })
+    }
+
+    fn check_http(
+        &self,
+        http: &Fields<'_>,
+        rule: AccessRule,
+        if_not_http: &str,
+    ) -> Result<AccessRule, FieldError> {
+        if !rule.is_http() {
+            return Err(http.error(if_not_http));
+        }
+        if rule.ports.is_empty() && !self.is_for_gateway {
+            return Err(http.missing("ports", "name the pod's ports that speak HTTP"));
+        }
+        Ok(rule)
     }
 
     fn token(&mut self, token: &Fields<'_>) -> Result<Arc<TokenRule>, FieldError> {
@@ -160,14 +193,14 @@ fn sole_object<'a>(rule: &Fields<'a>, name: &str) -> Result<Option<Fields<'a>>, 
     }
 }
 
-fn check_http(http: &Fields<'_>, rule: AccessRule, if_not_http: &str) -> Result<AccessRule, FieldError> {
-    if !rule.is_http() {
-        return Err(http.error(if_not_http));
-    }
-    if rule.ports.is_empty() {
-        return Err(http.missing("ports", "name the pod's ports that speak HTTP"));
-    }
-    Ok(rule)
+fn address_range(text: &str) -> Result<Cidr, ValueError> {
+    let range: Cidr = text
+        .parse()
+        .map_err(|_| ValueError::Expected("a CIDR range such as 192.0.2.0/24 or 192.0.2.7/32"))?;
+    // Clients are compared in their IPv4 form, so a deny of `::ffff:192.0.2.0/120` would match nobody.
+    (range.network() == range.network().to_canonical())
+        .then_some(range)
+        .ok_or(ValueError::Expected("written as an IPv4 range"))
 }
 
 fn method(text: String) -> Result<String, ValueError> {

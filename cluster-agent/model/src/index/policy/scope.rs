@@ -33,7 +33,11 @@ impl ClusterIndex {
     /// The Services that have a pod which the policy selects. A policy without a selector has all Services in its scope.
     #[must_use]
     pub fn services_selected_by(&self, key: &PolicyKey) -> BTreeSet<ServiceKey> {
-        self.policies.get(key).map(|policy| self.services_matching(key, &policy.selector)).unwrap_or_default()
+        self.policies
+            .get(key)
+            .filter(|policy| policy.target.has_pods())
+            .map(|policy| self.services_matching(key, &policy.selector))
+            .unwrap_or_default()
     }
 
     /// The Services that a policy with this key and this selector would select.

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The type of the condition that lists denied callers.
 const CALLERS_REFUSED_CONDITION: &str = "CallersRefused";
+const AUDIT_MESSAGE: &str =
+    "spec.mode is Audit: callers that the rules would refuse are allowed and reported";
 
 /// The conditions of one policy, without transition times.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +120,13 @@ pub(super) fn desired_statuses(
         let mut gaps = gaps.get(key).cloned().unwrap_or_default();
         gaps.service_port = service_ports.iter().find(|found| found.policy == *key).cloned();
         let callers = callers.get(&key.to_string()).unwrap_or(&no_callers);
-        let mut drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
+        let enforcement = match policy.target.has_pods() {
+            true => enforced(policy, &gaps),
+            false => enforced_at_gateway(index, key, policy),
+        };
+        let of_gateway = policy.target.gateway().map(|name| index.policies_of_gateway(&key.namespace, name));
+        gaps.neighbours.extend(of_gateway.into_iter().flatten().map(|(key, _)| key.clone()));
+        let mut drafts = vec![accepted(policy), enforcement, refused(callers)];
         let with_http_rules = policy.access.as_deref().filter(|access| access.has_http_rules());
         drafts.extend(with_http_rules.map(|access| shadowed(index, access, &gaps)));
         (key.clone(), DesiredPolicyStatus { generation: policy.generation, drafts })
@@ -203,8 +211,7 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     }
     let is_audit = policy.mode() == Some(PolicyMode::Audit);
     if is_audit {
-        let message = "spec.mode is Audit: callers that the rules would refuse are allowed and reported";
-        why.push(("Audit", message.to_owned()));
+        why.push(("Audit", AUDIT_MESSAGE.to_owned()));
     }
     why.extend(gaps.service_port.as_ref().map(|found| ("DenyOnServicePort", found.to_string())));
     why.extend(bypasses(gaps));
@@ -227,6 +234,18 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     }
     let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
     ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
+}
+
+/// The `Enforced` condition of a policy for a Gateway, whose clients cannot bypass its proxies.
+fn enforced_at_gateway(index: &ClusterIndex, key: &PolicyKey, policy: &IndexedPolicy) -> ConditionDraft {
+    let (status, reason, message) = match policy.target.gateway() {
+        Some(name) if !index.routing.has_gateway(&key.namespace, name) => {
+            ("False", "NoGateway", format!("Sealane serves no Gateway {}/{name}", key.namespace))
+        }
+        _ if policy.mode() == Some(PolicyMode::Audit) => ("False", "Audit", AUDIT_MESSAGE.to_owned()),
+        _ => ("True", "Enforced", "it applies to every client of its Gateway".to_owned()),
+    };
+    ConditionDraft::new("Enforced", status, reason, message)
 }
 
 /// The ways in which callers reach a policy's pods without a proxy, each with its reason.

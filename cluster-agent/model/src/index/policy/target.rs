@@ -1,0 +1,145 @@
+//! What an AccessPolicy applies to: pods, or the listeners of a Gateway in its own namespace.
+//!
+//! An invalid policy applies to everything that its author may have meant, so that it fails closed.
+
+use super::fields::Fields;
+use super::rule::GATEWAY_CLIENT_FIELDS;
+use super::{IndexedPolicy, PolicyKey};
+use crate::index::{ClusterIndex, FieldError};
+use sealane_core::name::Namespace;
+use sealane_core::text::is_likely_typo;
+use sealane_route::access::AccessTable;
+use sealane_route::object::GATEWAY_GROUP;
+use serde_json::Value;
+
+const MAX_NAME_BYTES: usize = 253;
+
+/// What a policy applies to. Only an invalid policy has one of the last two.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum PolicyTarget {
+    /// The pods that its selector matches.
+    #[default]
+    Pods,
+    /// The Gateway with this name.
+    Gateway(String),
+    /// All Gateways of its namespace.
+    AllGateways,
+    /// The pods that its selector matches, and all Gateways of its namespace.
+    PodsAndGateways,
+}
+
+impl PolicyTarget {
+    /// The target of a `spec`, which may be invalid.
+    #[must_use]
+    pub fn of_spec(spec: &Value) -> Self {
+        let reference = &spec["targetRef"];
+        let is_gateway =
+            reference["kind"].as_str().is_some_and(|kind| is_likely_typo(&kind.to_lowercase(), "gateway"));
+        match gateway_name(reference) {
+            _ if !has_gateway_key(spec) => PolicyTarget::Pods,
+            _ if !is_gateway || spec.get("podSelector").is_some() => PolicyTarget::PodsAndGateways,
+            Some(name) => PolicyTarget::Gateway(name.to_owned()),
+            None => PolicyTarget::AllGateways,
+        }
+    }
+
+    /// Whether only a policy for a Gateway has this key, perhaps misspelled.
+    #[must_use]
+    pub fn is_gateway_key(key: &str) -> bool {
+        GATEWAY_CLIENT_FIELDS.contains(&key) || is_likely_typo(&key.to_lowercase(), "targetref")
+    }
+
+    /// Whether the policy applies to the pods that its selector matches.
+    #[must_use]
+    pub fn has_pods(&self) -> bool {
+        matches!(self, PolicyTarget::Pods | PolicyTarget::PodsAndGateways)
+    }
+
+    /// The Gateway's name, if the policy applies to exactly one.
+    #[must_use]
+    pub fn gateway(&self) -> Option<&str> {
+        if let PolicyTarget::Gateway(name) = self { Some(name) } else { None }
+    }
+
+    /// The smallest target that includes both.
+    #[must_use]
+    pub fn union(&self, other: &PolicyTarget) -> PolicyTarget {
+        match self == other {
+            true => self.clone(),
+            false if self.has_pods() || other.has_pods() => PolicyTarget::PodsAndGateways,
+            false => PolicyTarget::AllGateways,
+        }
+    }
+}
+
+fn gateway_name(reference: &Value) -> Option<&str> {
+    let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
+    reference["name"]
+        .as_str()
+        .filter(|name| (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(fits))
+}
+
+fn has_gateway_key(value: &Value) -> bool {
+    match value {
+        // Labels and claims may have any name.
+        Value::Object(fields) => fields
+            .iter()
+            .filter(|(key, _)| !["matchLabels", "claims"].contains(&key.as_str()))
+            .any(|(key, value)| PolicyTarget::is_gateway_key(key) || has_gateway_key(value)),
+        Value::Array(items) => items.iter().any(has_gateway_key),
+        _ => false,
+    }
+}
+
+/// Checks `targetRef`, if the `spec` has one.
+pub(super) fn check_target_ref(spec: &Value, namespace: &Namespace) -> Result<(), FieldError> {
+    let Some(written) = spec.get("targetRef") else { return Ok(()) };
+    let reference = Fields::new("spec.targetRef".to_owned(), written)?;
+    reference.forbid(&["sectionName", "port"], "is not supported; name hosts or ports in the rules")?;
+    reference.allow_only(&[&["group", "kind", "name", "namespace"]])?;
+    if written["kind"] != "Gateway" {
+        return Err(reference.error_in("kind", "must be Gateway; to protect pods, use podSelector"));
+    }
+    for (name, only) in [("group", GATEWAY_GROUP), ("namespace", namespace.as_str())] {
+        if reference.has(name) && written[name] != only {
+            return Err(reference.error_in(name, format!("must be {only}, or be omitted")));
+        }
+    }
+    gateway_name(written).ok_or_else(|| reference.error_in("name", "must be the name of a Gateway"))?;
+    match ["podSelector", "mtls"].into_iter().find(|name| spec.get(name).is_some()) {
+        Some(name) => {
+            Err(FieldError::new(format!("spec.{name}"), "is for pods; move it to a policy without targetRef"))
+        }
+        None if spec.get("rules").is_none() => {
+            Err(FieldError::new("spec.rules", "is missing; a policy for a Gateway needs rules"))
+        }
+        None => Ok(()),
+    }
+}
+
+impl ClusterIndex {
+    /// The policies that apply to a Gateway's listeners. Those of the system namespace do not.
+    #[must_use]
+    pub fn policies_of_gateway(
+        &self,
+        namespace: &Namespace,
+        name: &str,
+    ) -> Vec<(&PolicyKey, &IndexedPolicy)> {
+        let applies = |target: &PolicyTarget| {
+            *target != PolicyTarget::Pods && target.gateway().is_none_or(|own| own == name)
+        };
+        self.policies_in(namespace).filter(|(_, policy)| applies(&policy.target)).collect()
+    }
+
+    /// The policies that restrict a Gateway's clients.
+    #[must_use]
+    pub fn access_to_gateway(&self, namespace: &Namespace, name: &str) -> AccessTable {
+        self.policies_of_gateway(namespace, name)
+            .into_iter()
+            .filter_map(|(_, policy)| policy.access.clone())
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;
