@@ -1,4 +1,4 @@
-# Who may call the pods of a namespace, or of the whole cluster.
+# Who may call the pods of a namespace, or of the whole cluster, and who may enter through a Gateway.
 #
 # The API server would drop a null or an unknown field, and a dropped field widens access. So the schema keeps both (nullable,
 # x-kubernetes-preserve-unknown-fields), and a rule refuses them: size() counts every field, has() only known ones with a value.
@@ -39,7 +39,7 @@ spec:
           description: >-
             Defines who may call the selected pods, or all pods of its namespace. In the namespace of Sealane's agent it applies to
             the pods of every namespace. If several policies apply to a pod, one matching policy allows the caller, unless
-            a deny rule matches.
+            a deny rule matches. With targetRef it applies to the clients of a Gateway instead.
           type: object
           x-kubernetes-preserve-unknown-fields: true
           x-kubernetes-validations:
@@ -70,7 +70,35 @@ spec:
                     + (has(self.mode) ? 1 : 0)
                     + (has(self.mtls) ? 1 : 0)
                     + (has(self.rules) ? 1 : 0)
-                  message: "has an unknown field, or a field without a value; its fields are podSelector, mode, mtls, rules"
+                    + (has(self.targetRef) ? 1 : 0)
+                  message: "has an unknown field, or a field without a value; its fields are podSelector, mode, mtls, rules, targetRef"
+                - rule: has(self.targetRef) == has(oldSelf.targetRef)
+                  message: an update cannot add or remove spec.targetRef; create a new policy and delete this one
+                - rule: >-
+                    !has(self.targetRef) || has(self.rules) && !has(self.podSelector) && !has(self.mtls)
+                  message: a policy with targetRef needs rules, and has neither podSelector nor mtls
+                - rule: >-
+                    has(self.targetRef) || !has(self.rules)
+                    || !self.rules.exists(r, has(r.http) && !has(r.http.ports) || has(r.deny) && has(r.deny.http) && !has(r.deny.http.ports))
+                  message: an http rule for pods needs ports
+                - rule: >-
+                    has(self.targetRef) || !has(self.rules)
+                    || !self.rules.exists(r, has(r.hosts) || has(r.addresses)
+                    || has(r.http) && (has(r.http.hosts) || has(r.http.addresses))
+                    || has(r.deny) && (has(r.deny.hosts) || has(r.deny.addresses)
+                    || has(r.deny.http) && (has(r.deny.http.hosts) || has(r.deny.http.addresses))
+                    || has(r.deny.except) && (has(r.deny.except.hosts) || has(r.deny.except.addresses))
+                    || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e, has(e.hosts) || has(e.addresses))))
+                  message: hosts and addresses need spec.targetRef with a Gateway
+                - rule: >-
+                    !has(self.targetRef) || !has(self.rules)
+                    || !self.rules.exists(r, has(r.identities) || has(r.clusters) || has(r.namespaces)
+                    || has(r.http) && (has(r.http.identities) || has(r.http.clusters) || has(r.http.namespaces))
+                    || has(r.deny) && (has(r.deny.identities) || has(r.deny.clusters) || has(r.deny.namespaces)
+                    || has(r.deny.http) && (has(r.deny.http.identities) || has(r.deny.http.clusters) || has(r.deny.http.namespaces))
+                    || has(r.deny.except) && (has(r.deny.except.identities) || has(r.deny.except.clusters) || has(r.deny.except.namespaces))
+                    || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e, has(e.identities) || has(e.clusters) || has(e.namespaces))))
+                  message: a Gateway's client has no identity, cluster or namespace; use addresses or a token
                 - rule: >-
                     !has(oldSelf.rules) || has(self.rules)
                   message: >-
@@ -89,6 +117,23 @@ spec:
                   message: >-
                     an update cannot empty spec.podSelector; to select all pods, create a new policy and delete this one
               properties:
+                targetRef:
+                  nullable: true
+                  description: A Gateway in the policy's namespace. The policy then applies to its listeners, and to no pod.
+                  type: object
+                  required: [kind, name]
+                  x-kubernetes-preserve-unknown-fields: true
+                  x-kubernetes-validations:
+                    - rule: >-
+                        size(dyn(self)) ==
+                        (has(self.group) ? 1 : 0)
+                        + (has(self.kind) ? 1 : 0)
+                        + (has(self.name) ? 1 : 0)
+                      message: "has an unknown field, or a field without a value; its fields are group, kind, name"
+                  properties:
+                    group: {description: The API group. It may be omitted., type: string, enum: [gateway.networking.k8s.io]}
+                    kind: {description: The kind of the target., type: string, enum: [Gateway]}
+                    name: {description: The Gateway's name., type: string, maxLength: 253, pattern: '^[a-z0-9.-]+$'}
                 podSelector:
                   nullable: true
                   description: The pods that the policy applies to. The default is all pods.
@@ -223,9 +268,25 @@ spec:
                         maxItems: 64
                         x-kubernetes-list-type: atomic
                         items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+                      hosts: &hosts
+                        nullable: true
+                        description: For a Gateway, the requested host names. A leading *. matches one or more labels.
+                        type: array
+                        minItems: 1
+                        maxItems: 64
+                        x-kubernetes-list-type: atomic
+                        items: {type: string, maxLength: 253, pattern: '^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$'}
+                      addresses: &addresses
+                        nullable: true
+                        description: For a Gateway, the clients' addresses as CIDR ranges.
+                        type: array
+                        minItems: 1
+                        maxItems: 64
+                        x-kubernetes-list-type: atomic
+                        items: {type: string, maxLength: 49, format: cidr}
                       ports: &ports
                         nullable: true
-                        description: Ports of the called pod.
+                        description: Ports of the called pod or of the Gateway.
                         type: array
                         minItems: 1
                         maxItems: 64
@@ -250,9 +311,11 @@ spec:
                               pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
                           clusters: *clusters
                           namespaces: *namespaces
+                          hosts: *hosts
+                          addresses: *addresses
                           ports: &httpPorts
                             nullable: true
-                            description: Ports of the called pod. They accept only HTTP.
+                            description: Ports of the called pod or of the Gateway. They accept only HTTP.
                             type: array
                             minItems: 1
                             maxItems: 64
@@ -447,17 +510,15 @@ spec:
                               + (has(self.clusters) ? 1 : 0)
                               + (has(self.namespaces) ? 1 : 0)
                               + (has(self.ports) ? 1 : 0)
+                              + (has(self.hosts) ? 1 : 0)
+                              + (has(self.addresses) ? 1 : 0)
                               + (has(self.methods) ? 1 : 0)
                               + (has(self.paths) ? 1 : 0)
                               + (has(self.token) ? 1 : 0)
                               + (has(self.authorizer) ? 1 : 0)
                             message: >-
                               has an unknown field, or a field without a value; its fields are
-                              identities, clusters, namespaces, ports, methods, paths, token, authorizer
-                          - rule: >-
-                              has(self.ports)
-                            message: >-
-                              needs ports
+                              identities, clusters, namespaces, ports, hosts, addresses, methods, paths, token, authorizer
                           - rule: >-
                               has(self.methods) || has(self.paths) || has(self.token) || has(self.authorizer)
                             message: >-
@@ -466,21 +527,25 @@ spec:
                         nullable: true
                         description: >-
                           Refuses the matching calls, whatever other rules and policies allow. It has either http, or identities, clusters,
-                          namespaces and ports.
+                          namespaces, ports, hosts and addresses.
                         type: object
                         properties:
                           identities: *identities
                           clusters: *clusters
                           namespaces: *namespaces
+                          hosts: *hosts
+                          addresses: *addresses
                           ports: *ports
                           http:
                             nullable: true
-                            description: The denied requests. It needs ports. It also needs methods or paths, unless an exception has methods, paths or a token.
+                            description: The denied requests. For pods it needs ports. It also needs methods or paths, unless an exception has methods, paths or a token.
                             type: object
                             properties:
                               identities: *identities
                               clusters: *clusters
                               namespaces: *namespaces
+                              hosts: *hosts
+                              addresses: *addresses
                               ports: *httpPorts
                               methods: *methods
                               paths: *paths
@@ -492,15 +557,13 @@ spec:
                                   + (has(self.clusters) ? 1 : 0)
                                   + (has(self.namespaces) ? 1 : 0)
                                   + (has(self.ports) ? 1 : 0)
+                                  + (has(self.hosts) ? 1 : 0)
+                                  + (has(self.addresses) ? 1 : 0)
                                   + (has(self.methods) ? 1 : 0)
                                   + (has(self.paths) ? 1 : 0)
                                 message: >-
                                   has an unknown field, or a field without a value; its fields are
-                                  identities, clusters, namespaces, ports, methods, paths
-                              - rule: >-
-                                  has(self.ports)
-                                message: >-
-                                  needs ports
+                                  identities, clusters, namespaces, ports, hosts, addresses, methods, paths
                           except:
                             nullable: true
                             description: The deny does not apply to a call that matches all these fields. The fields methods, paths and token need deny.http.
@@ -509,6 +572,8 @@ spec:
                               identities: *identities
                               clusters: *clusters
                               namespaces: *namespaces
+                              hosts: *hosts
+                              addresses: *addresses
                               ports: *ports
                               methods: *methods
                               paths: *paths
@@ -521,12 +586,14 @@ spec:
                                   + (has(self.clusters) ? 1 : 0)
                                   + (has(self.namespaces) ? 1 : 0)
                                   + (has(self.ports) ? 1 : 0)
+                                  + (has(self.hosts) ? 1 : 0)
+                                  + (has(self.addresses) ? 1 : 0)
                                   + (has(self.methods) ? 1 : 0)
                                   + (has(self.paths) ? 1 : 0)
                                   + (has(self.token) ? 1 : 0)
                                 message: >-
                                   has an unknown field, or a field without a value; its fields are
-                                  identities, clusters, namespaces, ports, methods, paths, token
+                                  identities, clusters, namespaces, ports, hosts, addresses, methods, paths, token
                               - rule: >-
                                   size(dyn(self)) > 0
                                 message: >-
@@ -551,16 +618,18 @@ spec:
                               + (has(self.clusters) ? 1 : 0)
                               + (has(self.namespaces) ? 1 : 0)
                               + (has(self.ports) ? 1 : 0)
+                              + (has(self.hosts) ? 1 : 0)
+                              + (has(self.addresses) ? 1 : 0)
                               + (has(self.http) ? 1 : 0)
                               + (has(self.except) ? 1 : 0)
                               + (has(self.exceptAny) ? 1 : 0)
                             message: >-
                               has an unknown field, or a field without a value; its fields are
-                              identities, clusters, namespaces, ports, http, except, exceptAny
+                              identities, clusters, namespaces, ports, hosts, addresses, http, except, exceptAny
                           - rule: >-
-                              has(self.http) != (has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports))
+                              has(self.http) != (has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports) || has(self.hosts) || has(self.addresses))
                             message: >-
-                              needs either http, or any of identities, clusters, namespaces and ports; a deny for every caller has identities: ["*"]
+                              needs either http, or any of identities, clusters, namespaces, ports, hosts and addresses; a deny for every caller has identities: ["*"]
                           - rule: >-
                               !(has(self.except) && has(self.exceptAny))
                             message: >-
@@ -585,11 +654,13 @@ spec:
                           + (has(self.clusters) ? 1 : 0)
                           + (has(self.namespaces) ? 1 : 0)
                           + (has(self.ports) ? 1 : 0)
+                          + (has(self.hosts) ? 1 : 0)
+                          + (has(self.addresses) ? 1 : 0)
                           + (has(self.http) ? 1 : 0)
                           + (has(self.deny) ? 1 : 0)
                         message: >-
                           has an unknown field, or a field without a value; its fields are
-                          identities, clusters, namespaces, ports, http, deny
+                          identities, clusters, namespaces, ports, hosts, addresses, http, deny
                       - rule: >-
                           !has(self.http) || size(dyn(self)) == 1
                         message: >-
@@ -599,7 +670,7 @@ spec:
                         message: >-
                           deny must be the only field of its rule; move the other fields into it
                       - rule: >-
-                          has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports) || has(self.http) || has(self.deny)
+                          has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports) || has(self.hosts) || has(self.addresses) || has(self.http) || has(self.deny)
                         message: >-
                           a rule must say whom it admits; a rule for every caller is identities: ["*"]
             status:

@@ -62,9 +62,13 @@ spec:
                     !(has(self.targetRef.port) || has(self.targetRef.sectionName))
                     || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters) > 0)
                   message: "clusters and spillBelowHealthyPercent apply to all ports: remove port and sectionName"
+                - rule: >-
+                    self.targetRef.kind != 'Gateway'
+                    || has(self.rateLimit) && size(dyn(self)) == 2 && !has(self.targetRef.port) && !has(self.targetRef.sectionName)
+                  message: a policy for a Gateway takes only rateLimit, and applies to all its listeners
               properties:
                 targetRef:
-                  description: The called Service or ServiceImport, in the policy's namespace.
+                  description: The called Service, ServiceImport or Gateway, in the policy's namespace.
                   type: object
                   required: [kind, name]
                   x-kubernetes-preserve-unknown-fields: true
@@ -76,13 +80,16 @@ spec:
                       message: "has an unknown field; its fields are group, kind, name, namespace, port, sectionName"
                     - rule: (self.kind == 'ServiceImport') == (has(self.group) && self.group == 'multicluster.x-k8s.io')
                       message: a ServiceImport needs the group multicluster.x-k8s.io, and a Service an empty group
+                    - rule: >-
+                        !has(self.group) || (self.kind == 'Gateway') == (self.group == 'gateway.networking.k8s.io')
+                      message: a Gateway, and only a Gateway, has the group gateway.networking.k8s.io
                   properties:
                     group:
-                      description: The API group. It is empty for a Service, and multicluster.x-k8s.io for a ServiceImport.
+                      description: The API group. It is empty for a Service, multicluster.x-k8s.io for a ServiceImport, and gateway.networking.k8s.io for a Gateway.
                       type: string
                       maxLength: 32
-                      pattern: '^(core|multicluster\.x-k8s\.io)?$'
-                    kind: {description: The kind of the target., type: string, enum: [Service, ServiceImport]}
+                      pattern: '^(core|multicluster\.x-k8s\.io|gateway\.networking\.k8s\.io)?$'
+                    kind: {description: The kind of the target., type: string, enum: [Service, ServiceImport, Gateway]}
                     name: {description: The name of the target., type: string, minLength: 1, maxLength: 63}
                     namespace: {description: "The policy's own namespace, if it is given.", type: string, minLength: 1, maxLength: 63}
                     port: {description: The number of one port of the target., type: integer, minimum: 1, maximum: 65535}
@@ -228,7 +235,7 @@ spec:
                     - {rule: has(self.requestsPerSecond) || has(self.perCaller), message: needs requestsPerSecond or perCaller}
                   properties:
                     requestsPerSecond: {description: The limit for all callers together., type: integer, minimum: 1, maximum: 4294967295}
-                    perCaller: {description: The limit for each caller's identity., type: integer, minimum: 1, maximum: 4294967295}
+                    perCaller: {description: The limit for each caller's identity. A Gateway counts by client address., type: integer, minimum: 1, maximum: 4294967295}
                 faults:
                   description: Injected delays and errors.
                   type: object

@@ -8,6 +8,7 @@ mod coverage;
 mod facts;
 mod federated;
 mod findings;
+mod gateway_policy;
 mod inspect;
 mod offline;
 mod outage;

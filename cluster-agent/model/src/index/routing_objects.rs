@@ -6,6 +6,7 @@ use crate::shared_map::{self, SharedMap};
 use imbl::OrdMap;
 use sealane_agent_ingress::inputs::{CrossNamespaceRef, ObjectName};
 use sealane_core::name::{Namespace, ServiceKey};
+use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +19,8 @@ pub struct RoutingObjects {
     grants: SharedMap<GrantKey, ReferenceGrant>,
     /// The namespaces that refuse routes from other clusters.
     refusing: SharedMap<Namespace, ()>,
+    /// The Gateways of Sealane's classes, as `namespace/name`.
+    gateways: Arc<BTreeSet<String>>,
     /// The Services that an object names.
     services: SharedMap<ServiceKey, ServiceInfo>,
     /// For each of those Services, a counter that grows when its endpoints may have changed.
@@ -45,6 +48,7 @@ impl PartialEq for RoutingObjects {
             && is_same(&self.stored, &other.stored)
             && is_same(&self.grants, &other.grants)
             && is_same(&self.refusing, &other.refusing)
+            && self.gateways == other.gateways
             && is_same(&self.services, &other.services)
             && is_same(&self.endpoint_versions, &other.endpoint_versions)
     }
@@ -76,6 +80,29 @@ impl RoutingObjects {
     /// The objects that have `parent` as a parent.
     pub fn of_parent<'a>(&'a self, parent: &Target) -> impl Iterator<Item = &'a RoutingObject> + use<'a> {
         self.by_parent.get(parent).filter_map(|key| self.objects.get(key)).map(AsRef::as_ref)
+    }
+
+    /// The TrafficPolicies of a namespace.
+    pub(crate) fn traffic_policies(
+        &self,
+        namespace: &Namespace,
+    ) -> impl Iterator<Item = &Arc<RoutingObject>> {
+        let kind = ObjectKind::TrafficPolicy;
+        let following =
+            self.objects.range(ObjectKey { kind, namespace: namespace.clone(), name: String::new() }..);
+        following
+            .take_while(move |(key, _)| key.kind == kind && key.namespace == *namespace)
+            .map(|(_, object)| object)
+    }
+
+    /// Whether a Gateway exists and has a class of Sealane.
+    #[must_use]
+    pub fn has_gateway(&self, namespace: &Namespace, name: &str) -> bool {
+        self.gateways.contains(&format!("{namespace}/{name}"))
+    }
+
+    pub(crate) fn has_same_gateways(&self, other: &Self) -> bool {
+        self.gateways == other.gateways
     }
 
     /// Adds, replaces or removes a route or a TrafficPolicy. `services` are all Services of the cluster.

@@ -6,6 +6,7 @@ use super::parent::{ParentRoutes, ReceivedEffect};
 use super::protocol_mismatch::PROTOCOL_CONDITION;
 use super::reason::RouteReason;
 use super::{RouteTables, RoutingInputs, import_target};
+use crate::index::RoutingObjects;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::model::service::Port;
 use sealane_route::compile::{ParentStatus, RouteCondition};
@@ -30,17 +31,20 @@ impl RouteTables {
         parents.extend(own.iter().flat_map(|object| &object.parents).map(|parent| parent.target.clone()));
         let of_parents = parents.iter().flat_map(|parent| self.findings_for(parent));
         let of_parents = of_parents.filter(|finding| finding.object == name).cloned();
-        of_parents.chain(own.into_iter().flat_map(|object| without_parent(object))).collect()
+        of_parents.chain(own.into_iter().flat_map(|object| without_parent(self.objects(), object))).collect()
     }
 
     pub(super) fn all_findings(&self) -> impl Iterator<Item = ConfigFinding> {
         let of_parents = self.parents.values().flat_map(|routes| &routes.findings).cloned();
-        of_parents.chain(self.objects().all().flat_map(|object| without_parent(object)))
+        of_parents.chain(self.objects().all().flat_map(|object| without_parent(self.objects(), object)))
     }
 }
 
 /// The findings about an object that has no valid parent, and so is never compiled.
-fn without_parent(object: &RoutingObject) -> Vec<ConfigFinding> {
+fn without_parent(objects: &RoutingObjects, object: &RoutingObject) -> Vec<ConfigFinding> {
+    if let Some(rejected) = objects.gateway_policy_condition(object).filter(|accepted| !accepted.is_true) {
+        return vec![rejection(object, &[rejected])];
+    }
     let is_ours = object.meta.key.kind == ObjectKind::TrafficPolicy || !object.ignored_parents.is_empty();
     if is_ours && object.parents.is_empty() { spec_findings(object) } else { Vec::new() }
 }
@@ -107,7 +111,7 @@ pub(super) fn of_object(object: &RoutingObject, statuses: &[ParentStatus]) -> Ve
     let (key, mut findings) = (&object.meta.key, spec_findings(object));
     for status in statuses.iter().filter(|status| status.object == *key && object.content.is_ok()) {
         match status.conditions.first() {
-            Some(accepted) if !accepted.is_true => findings.push(rejection(object, status)),
+            Some(accepted) if !accepted.is_true => findings.push(rejection(object, &status.conditions)),
             _ => {
                 findings.extend(status.conditions.iter().filter_map(|condition| of_condition(key, condition)))
             }
@@ -120,11 +124,11 @@ fn parent_field(key: &ObjectKey) -> &'static str {
     if key.kind == ObjectKind::TrafficPolicy { "spec.targetRef" } else { "spec.parentRefs" }
 }
 
-fn rejection(object: &RoutingObject, status: &ParentStatus) -> ConfigFinding {
-    let (key, accepted) = (&status.object, &status.conditions[0]);
+fn rejection(object: &RoutingObject, conditions: &[RouteCondition]) -> ConfigFinding {
+    let (key, accepted) = (&object.meta.key, &conditions[0]);
     let is_conflicted = accepted.reason == RouteReason::Conflicted.as_str();
     let kind = if is_conflicted { FindingKind::Conflicted } else { FindingKind::NotAccepted };
-    let effect = if status.conditions.iter().any(|condition| condition.kind == RATE_LIMITED_CONDITION) {
+    let effect = if conditions.iter().any(|condition| condition.kind == RATE_LIMITED_CONDITION) {
         "only its rateLimit applies"
     } else if object.parents.len() > 1 {
         "the route does not apply to that parent"

@@ -4,6 +4,7 @@ use super::compat::traffic_policy_v2_fields;
 use super::coverage::{ENFORCED_CONDITION, IMPORTERS_CONDITION, importers_condition};
 use super::federated::FEDERATED_CONDITION;
 use super::findings::outdated;
+use super::gateway_policy::target_gateway;
 use super::parent::{ParentRoutes, ReceivedOutcome};
 use super::reason::RouteReason;
 use super::{ReceivedEffect, RouteTables};
@@ -104,6 +105,13 @@ impl RouteStatuses {
         if self.support != before.support {
             changed.extend(new.all().map(|object| object.meta.key.clone()));
         }
+        let was_gateway_policy = |key: &ObjectKey| {
+            old.get(key).into_iter().chain(new.get(key)).any(|object| target_gateway(object).is_some())
+        };
+        if !new.has_same_gateways(old) || changed.iter().any(was_gateway_policy) {
+            let policies = new.all().filter(|object| target_gateway(object).is_some());
+            changed.extend(policies.map(|object| object.meta.key.clone()));
+        }
         for parent in shared_map::changed(&before.tables.parents, &self.tables.parents) {
             changed.extend(new.of_parent(parent).map(|object| object.meta.key.clone()));
         }
@@ -169,7 +177,7 @@ impl RouteStatuses {
             let conditions = match (parents.pop(), &object.content) {
                 (Some((_, conditions)), _) => conditions,
                 (None, Err(error)) => vec![RouteReason::UnsupportedValue.rejected(error)],
-                (None, Ok(_)) => Vec::new(),
+                (None, Ok(_)) => Vec::from_iter(self.tables.objects().gateway_policy_condition(object)),
             };
             return Some(json!({"conditions": stamp(conditions, before)}));
         }

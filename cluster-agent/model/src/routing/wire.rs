@@ -4,6 +4,7 @@ use super::RouteTables;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_proto::agent::v1 as wire;
 use sealane_route::object::{Target, TargetKind};
+use sealane_route::policy::RateLimit;
 use sealane_route::table::{ActivePolicy, Routing};
 
 impl RouteTables {
@@ -39,12 +40,16 @@ impl RouteTables {
         let limit = |kind| {
             let policy = self.rate_limit_policy(&Target { kind, service: service.clone() })?;
             let limit = policy.spec.rate_limit.filter(|_| policy.http_ports.contains(&port))?;
-            Some(wire::RateLimit {
-                policy: policy.name.clone(),
-                requests_per_second: limit.requests_per_second.unwrap_or(0),
-                per_caller: limit.per_caller.unwrap_or(0),
-            })
+            Some(rate_limit_to_wire(policy.name.clone(), limit))
         };
         [preferred, TargetKind::Service, TargetKind::Import].into_iter().find_map(limit)
+    }
+}
+
+pub(super) fn rate_limit_to_wire(policy: String, limit: RateLimit) -> wire::RateLimit {
+    wire::RateLimit {
+        policy,
+        requests_per_second: limit.requests_per_second.unwrap_or(0),
+        per_caller: limit.per_caller.unwrap_or(0),
     }
 }
