@@ -3,7 +3,6 @@
 use crate::inputs::{IngressKind, ObjectName};
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use sealane_core::name::ServiceKey;
-use sealane_core::time::Millis;
 use sealane_ingress::config::{BackendTls, GatewayConfig, VirtualHost, VirtualHostKey};
 use sealane_route::compile::RouteCondition;
 use sealane_route::kind::ObjectKind;
@@ -12,7 +11,8 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use zeroize::Zeroizing;
+
+pub use sealane_trust::web_certificate::CertifiedKey;
 
 /// All Gateways of Sealane's classes, and the status of every object that concerns them.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -49,25 +49,6 @@ pub enum Certificate {
     Valid(CertifiedKey),
     /// The Secret exists, but cannot be used. A proxy keeps the certificate that it has under this name.
     Invalid,
-}
-
-/// A certificate chain with its private key.
-#[derive(Clone, PartialEq, Eq)]
-pub struct CertifiedKey {
-    /// The chain as DER, the leaf first.
-    pub chain: Vec<Vec<u8>>,
-    /// The key as DER: PKCS #8, PKCS #1 or SEC1.
-    pub key: Zeroizing<Vec<u8>>,
-    /// The start of the leaf's lifetime.
-    pub not_before: Millis,
-    /// The end of the leaf's lifetime.
-    pub not_after: Millis,
-}
-
-impl std::fmt::Debug for CertifiedKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CertifiedKey").field("not_after", &self.not_after).finish_non_exhaustive()
-    }
 }
 
 /// What a Gateway and its parameters say about its Deployment and its Service.
@@ -143,4 +124,12 @@ pub struct ParentConditions {
     pub gateway: ObjectName,
     /// The conditions, `Accepted` first.
     pub conditions: Vec<RouteCondition>,
+}
+
+/// The previous pointer if the value is unchanged, or else a new one.
+pub(crate) fn reuse<T: PartialEq>(previous: Option<&Arc<T>>, value: T) -> Arc<T> {
+    match previous {
+        Some(previous) if **previous == value => Arc::clone(previous),
+        _ => Arc::new(value),
+    }
 }

@@ -1,0 +1,156 @@
+//! The steps of a translation: classes, Gateways with their listeners, routes, and BackendTLSPolicies.
+
+use crate::attachment::{GatewayRoutes, HostCache};
+use crate::backend_tls::BackendTlsPolicies;
+use crate::gateway::{ClassDefaults, GatewaySource, ResolvedGateway, Workload};
+use crate::inputs::{ClusterFacts, IngressKind, IngressOptions, ObjectName};
+use crate::objects::{Content, IngressObject, IngressObjects};
+use crate::output::{ObjectStatus, TranslatedGateway, Translation, reuse};
+use crate::reason::{ACCEPTED, Reason, condition};
+use crate::references::Resolver;
+use crate::route_cache::{ParentIndex, RouteCache};
+use sealane_ingress::config::GatewayConfig;
+use std::collections::{BTreeMap, HashMap};
+use std::mem::take;
+use std::sync::Arc;
+
+/// The class that needs no object in a manifest cluster.
+const DEFAULT_CLASS: &str = "sealane";
+
+/// Translates a cluster's objects again and again. It remembers the last valid version of each, and what need not be rebuilt.
+#[derive(Debug, Default)]
+pub struct Translator {
+    last_valid: IngressObjects,
+    routes: RouteCache,
+    hosts: HashMap<ObjectName, HostCache>,
+    gateways: BTreeMap<ObjectName, Arc<TranslatedGateway>>,
+    statuses: BTreeMap<(IngressKind, ObjectName), Arc<ObjectStatus>>,
+}
+
+impl Translator {
+    /// Translates the current objects.
+    pub fn translate(
+        &mut self,
+        objects: &IngressObjects,
+        facts: &impl ClusterFacts,
+        options: &IngressOptions,
+    ) -> Translation {
+        self.last_valid = objects.with_last_valid(&self.last_valid);
+        let resolver = Resolver { objects, last_valid: &self.last_valid, facts, options };
+        let (previous, mut previous_hosts) = (take(&mut self.gateways), take(&mut self.hosts));
+        let resolved = resolve_gateways(resolver, &previous);
+        let parents = ParentIndex::new(&resolved);
+        self.routes.refresh(facts, &parents);
+        let mut attached: Vec<_> =
+            resolved.iter().map(|gateway| GatewayRoutes::new(resolver, gateway)).collect();
+        let routes = self.routes.attach(&parents, &mut attached);
+        let policies = BackendTlsPolicies::new(resolver);
+        let mut statuses = class_statuses(resolver);
+        for attached in &attached {
+            let (gateway, name) = (attached.gateway, &attached.gateway.object.name);
+            let owners = gateway.owners.iter().map(|owner| owner.object);
+            statuses.extend(owners.zip(gateway.statuses(|listener| attached.attached_routes(listener))));
+            let Some(workload) = &gateway.workload else { continue };
+            let hosts = attached.virtual_hosts(previous_hosts.remove(name).unwrap_or_default());
+            self.gateways
+                .insert(name.clone(), assemble(attached, workload, &hosts, &policies, previous.get(name)));
+            self.hosts.insert(name.clone(), hosts);
+        }
+        statuses.extend(policies.statuses(&self.gateways));
+        let previous_statuses = take(&mut self.statuses);
+        for (object, status) in statuses {
+            let key = (object.kind, object.name.clone());
+            let status = reuse(previous_statuses.get(&key), status);
+            self.statuses.insert(key, status);
+        }
+        Translation { gateways: self.gateways.clone(), statuses: self.statuses.clone(), routes }
+    }
+}
+
+/// `None` if the class is not Sealane's.
+fn class_defaults<'a>(resolver: Resolver<'a>, class: &str) -> Option<ClassDefaults<'a>> {
+    let name = ObjectName { namespace: String::new(), name: class.to_owned() };
+    let Some(object) = resolver.objects.get(IngressKind::GatewayClass, &name) else {
+        return (class == DEFAULT_CLASS && resolver.options.own_namespace.is_none()).then_some(Ok(None));
+    };
+    let Content::Class { is_ours: true, spec } = &object.content else { return None };
+    Some(match spec {
+        Ok(spec) => resolver.parameters(object, spec.parameters_ref.as_ref()),
+        Err(error) => Err(Reason::Invalid.because(format!("GatewayClass {class} is invalid: {error}"))),
+    })
+}
+
+fn class_statuses(resolver: Resolver<'_>) -> Vec<(&IngressObject, ObjectStatus)> {
+    let mut statuses = Vec::new();
+    for class in resolver.objects.of_kind(IngressKind::GatewayClass) {
+        if let Some(defaults) = class_defaults(resolver, &class.name.name) {
+            let conditions = vec![condition(ACCEPTED, defaults.as_ref().err())];
+            statuses.push((
+                &**class,
+                ObjectStatus { generation: class.generation, conditions, ..ObjectStatus::default() },
+            ));
+        }
+    }
+    statuses
+}
+
+fn resolve_gateways<'a>(
+    resolver: Resolver<'a>,
+    previous: &'a BTreeMap<ObjectName, Arc<TranslatedGateway>>,
+) -> Vec<ResolvedGateway<'a>> {
+    let mut sets = HashMap::<&ObjectName, Vec<&IngressObject>>::new();
+    for set in resolver.objects.oldest_first(IngressKind::ListenerSet) {
+        if let Some(parent) =
+            resolver.last_valid.get(set.kind, &set.name).and_then(|set| set.parent_gateway())
+        {
+            sets.entry(parent).or_default().push(set);
+        }
+    }
+    let mut gateways = Vec::new();
+    for object in resolver.objects.of_kind(IngressKind::Gateway) {
+        if let Some(Content::Gateway { class, .. }) = resolver.last_valid_content(object.kind, &object.name)
+            && let Some(defaults) = class_defaults(resolver, class)
+        {
+            let sets = sets.remove(&object.name).unwrap_or_default();
+            let previous = previous
+                .get(&object.name)
+                .map(Arc::as_ref)
+                .filter(|old| old.infrastructure.uid == object.uid);
+            gateways.push(ResolvedGateway::new(
+                resolver,
+                &GatewaySource { object, class, defaults, sets, previous },
+            ));
+        }
+    }
+    gateways
+}
+
+fn assemble(
+    routes: &GatewayRoutes<'_>,
+    workload: &Workload,
+    hosts: &HostCache,
+    policies: &BackendTlsPolicies<'_>,
+    previous: Option<&Arc<TranslatedGateway>>,
+) -> Arc<TranslatedGateway> {
+    let ResolvedGateway { listeners, client_certificate, .. } = routes.gateway;
+    let config = GatewayConfig {
+        listeners: listeners.iter().filter_map(|listener| listener.config.clone()).collect(),
+        settings: workload.settings.clone(),
+    };
+    let certificates =
+        listeners.iter().flat_map(|listener| &listener.certificates).chain(&client_certificate.by_name);
+    let certificates = certificates.map(|(name, certificate)| {
+        let old = previous.and_then(|old| old.certificates.get(name)).filter(|old| *old == certificate);
+        (name.clone(), Arc::clone(old.unwrap_or(certificate)))
+    });
+    let backends = routes.backends();
+    let gateway = TranslatedGateway {
+        config: reuse(previous.map(|old| &old.config), config),
+        virtual_hosts: hosts.iter().map(|(key, cached)| (key.clone(), Arc::clone(&cached.host))).collect(),
+        certificates: certificates.collect(),
+        backend_tls: policies.for_backends(&backends, client_certificate.names.first()),
+        backends,
+        infrastructure: workload.infrastructure.clone(),
+    };
+    reuse(previous, gateway)
+}
