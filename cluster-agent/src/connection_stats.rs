@@ -17,14 +17,14 @@ pub(crate) use reporting_proxy::ReportingProxy;
 pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
 
-use crate::config_findings;
 use crate::dns::DnsMetrics;
+use crate::{config_findings, ingress_findings};
 use callers::RecentCallers;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
-use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
@@ -69,6 +69,7 @@ pub struct ProxyStatsCollector {
     route_coverage: watch::Sender<Vec<RouteCoverage>>,
     route_findings: watch::Sender<Vec<ConfigFinding>>,
     access_findings: watch::Sender<Vec<ConfigFinding>>,
+    ingress_findings: watch::Sender<Vec<ConfigFinding>>,
     foreign_reports: watch::Sender<Vec<ForeignReport>>,
     undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
@@ -145,6 +146,22 @@ impl ProxyStatsCollector {
         if watch_ext::send_if_changed(&self.access_findings, findings) {
             self.urgent_changes.send_modify(|count| *count += 1);
         }
+    }
+
+    /// Sets the findings about Gateways. A change is reported soon.
+    pub(crate) fn set_ingress_findings(&self, findings: Vec<ConfigFinding>) {
+        if watch_ext::send_if_changed(&self.ingress_findings, findings) {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Only the leader reports the findings that all replicas share.
+    fn findings(&self, is_leader: bool) -> Vec<ConfigFinding> {
+        let mut all = self.route_findings.borrow().clone();
+        all.extend_from_slice(&self.access_findings.borrow());
+        ingress_findings::merge(&mut all, self.ingress_findings.borrow().clone());
+        all.retain(|finding| is_leader || finding.kind == FindingKind::NoProxy);
+        all
     }
 
     /// Sets the reports on foreign meshes. A change is reported soon.
@@ -257,8 +274,7 @@ impl SummarySources {
         let now = now_ms();
         let proxies = self.proxies.borrow().clone();
         let unread = if is_leader { self.sync_state.borrow().unread() } else { Vec::new() };
-        let findings = [&self.connection_stats.route_findings, &self.connection_stats.access_findings];
-        let findings = findings.iter().filter(|_| is_leader).flat_map(|all| all.borrow().clone()).collect();
+        let findings = self.connection_stats.findings(is_leader);
         let mut unknown = self.dns.unknown_services.report(now);
         // Do not report lookups of services that are imported: the import may have appeared since the query, and a headless
         // import without endpoints has no DNS name.

@@ -12,6 +12,7 @@ pub mod connection_stats;
 pub mod dns;
 mod foreign_bundles;
 pub mod health;
+mod ingress_findings;
 mod node_mode;
 pub mod proxy_api;
 pub mod route_queries;

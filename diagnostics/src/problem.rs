@@ -33,7 +33,7 @@ pub use detect::find;
 pub use exports::misspelling;
 pub use networks::PodCidrOverlap;
 pub use refused_clients::{ClientRefusal, RefusalReason, RefusedClient};
-pub use requests::{TrafficHistory, error_rate_severity};
+pub use requests::{TrafficHistory, error_rate_severity, is_ingress_workload};
 
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
@@ -286,6 +286,12 @@ codes! {
     AccessCheckUnavailable = "access-check-unavailable",
     /// A route, a policy or one of their settings has no effect, or refers to nothing.
     ConfigIneffective = "config-ineffective",
+    /// No proxy of a Gateway is connected to its agent.
+    IngressDown = "ingress-down",
+    /// A Gateway, a listener or a BackendTLSPolicy is refused, or lacks a certificate.
+    IngressInvalid = "ingress-invalid",
+    /// A certificate of a Gateway expires soon, or has expired.
+    IngressCertificateExpiring = "ingress-certificate-expiring",
     /// Clients request a service whose namespace does not exist in their cluster.
     NamespaceMissing = "namespace-missing",
     /// Clients request a service that their cluster may not import.

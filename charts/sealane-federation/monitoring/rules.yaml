@@ -527,6 +527,39 @@ groups:
           description: >-
             They are shadowed, conflict, or refer to nothing. `sealane status` names them, and the next step.
           runbook_url: docs/troubleshoot/problems.md#config-ineffective
+      - alert: SealaneIngressDown
+        expr: >-
+          max(sealane_federation_problems{code="ingress-down"}) > 0
+        for: 2m
+        labels: {severity: critical, code: ingress-down}
+        annotations:
+          summary: >-
+            {{ $value }} Gateways have no proxy
+          description: >-
+            Outside clients cannot connect. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#ingress-down
+      - alert: SealaneIngressInvalid
+        expr: >-
+          max(sealane_federation_problems{code="ingress-invalid"}) > 0
+        for: 5m
+        labels: {severity: warning, code: ingress-invalid}
+        annotations:
+          summary: >-
+            {{ $value }} Gateways, listeners or BackendTLSPolicies are invalid
+          description: >-
+            They are refused, or lack a certificate. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#ingress-invalid
+      - alert: SealaneIngressCertificateExpiring
+        expr: >-
+          max(sealane_federation_problems{code="ingress-certificate-expiring"}) > 0
+        for: 5m
+        labels: {severity: warning, code: ingress-certificate-expiring}
+        annotations:
+          summary: >-
+            {{ $value }} certificates of Gateways expire soon, or have expired
+          description: >-
+            Clients refuse an expired certificate. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#ingress-certificate-expiring
       - alert: SealaneNamespaceMissing
         expr: >-
           max(sealane_federation_problems{code="namespace-missing"}) > 0

@@ -3,6 +3,7 @@
 use super::channels::AgentChannels;
 use crate::config_findings::watch_access_policies;
 use crate::connection_stats::ProxyStatsCollector;
+use crate::ingress_findings::watch_gateways;
 use crate::uplink::CatalogStreamState;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::{ProxyNames, RouteStatuses, RouteSupport};
@@ -112,6 +113,19 @@ impl RouteStatusBuilder {
                 .map(|c| (c.service.clone(), c.clone()))
                 .collect(),
         }
+    }
+}
+
+/// Keeps the findings about Gateways in the summaries up to date.
+pub(super) fn report_ingress_findings(
+    channels: &AgentChannels,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let summaries = channels.connection_stats.clone();
+    let publish = move |findings| summaries.set_ingress_findings(findings);
+    let watching = watch_gateways(channels.ingress.subscribe(), channels.proxies.subscribe(), publish);
+    async move {
+        stop.run_until_cancelled(watching).await;
     }
 }
 

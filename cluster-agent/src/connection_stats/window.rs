@@ -181,7 +181,11 @@ impl TrackedProxy {
         let is_gateway = status.role == "gateway";
         let listener = status.inbound_address.parse::<SocketAddr>().ok().filter(|_| is_gateway);
         ProxySummary {
-            role: if is_gateway { ProxyRole::Gateway } else { ProxyRole::Sidecar },
+            role: match status.role {
+                "gateway" => ProxyRole::Gateway,
+                "ingress" => ProxyRole::Ingress,
+                _ => ProxyRole::Sidecar,
+            },
             pod: truncate_text(status.pod.as_ref().unwrap_or(&status.spiffe_id)),
             version: version.clone(),
             disconnected_ms,

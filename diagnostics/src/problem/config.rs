@@ -1,4 +1,4 @@
-//! Problems from the agents' findings about routes and policies.
+//! Problems from the agents' findings about Gateways, routes and policies.
 //!
 //! Invariant: a finding that several clusters report is one problem, whether they received the object or each have a copy.
 
@@ -101,6 +101,11 @@ pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
 fn code(kind: FindingKind) -> Code {
     match kind {
         FindingKind::MissingBackend | FindingKind::RuleFails => Code::RouteFailsRequests,
+        FindingKind::NoProxy => Code::IngressDown,
+        FindingKind::NotServing => Code::IngressInvalid,
+        FindingKind::CertificateExpired | FindingKind::CertificateExpiring => {
+            Code::IngressCertificateExpiring
+        }
         FindingKind::FaultInjected => Code::FaultInjected,
         FindingKind::KeysUnavailable | FindingKind::AuthorizerUnavailable => Code::AccessCheckUnavailable,
         FindingKind::Invalid | FindingKind::InvalidRule => Code::ManifestInvalid,
@@ -120,10 +125,10 @@ impl MergedFinding<'_> {
         };
         Problem {
             code: code(*kind),
-            severity: if *kind == FindingKind::Unused {
-                ProblemSeverity::Notice
-            } else {
-                ProblemSeverity::Warning
+            severity: match kind {
+                FindingKind::Unused => ProblemSeverity::Notice,
+                FindingKind::NoProxy | FindingKind::CertificateExpired => ProblemSeverity::Error,
+                _ => ProblemSeverity::Warning,
             },
             subject,
             since: None,
@@ -148,6 +153,13 @@ impl MergedFinding<'_> {
             FindingKind::MissingBackend => {
                 format!("correct {field}, or create or export what is missing; {command} shows the rules")
             }
+            FindingKind::NoProxy => format!(
+                "check the Gateway's pods in {owners}, and their logs. On a host, start `sealane proxy --role ingress`"
+            ),
+            FindingKind::NotServing => format!("correct {field}, or the object that the message names"),
+            FindingKind::CertificateExpired | FindingKind::CertificateExpiring => format!(
+                "put a current certificate and its key into the Secret in {owners}; the proxies need no restart. With cert-manager, read the status of its Certificate"
+            ),
             FindingKind::FaultInjected => format!("when the test is over, remove {field}"),
             FindingKind::KeysUnavailable => {
                 format!("make the issuer reachable for the agent, or correct its URL or caBundle in {field}")

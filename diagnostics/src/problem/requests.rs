@@ -10,6 +10,7 @@ mod chains;
 mod delays;
 mod finding;
 mod index;
+mod outside_clients;
 mod pods;
 mod proxy_errors;
 mod response_class;
@@ -18,6 +19,7 @@ mod unattributed;
 
 pub use baseline::TrafficHistory;
 pub use finding::error_rate_severity;
+pub use outside_clients::is_ingress_workload;
 
 use super::calls::FailureIndex;
 use super::context::DiagnosisContext;

@@ -184,6 +184,8 @@ fn proxy_fault<'a>(
     let (code, severity, what, next_step) = match fault.kind {
         // The checks of gateways know whether another one works.
         ProxyFaultKind::Unresponsive if is_gateway => return None,
+        // It is reported as disconnected, and its Gateway as down if no other proxy serves it.
+        ProxyFaultKind::Unresponsive if proxy.role == ProxyRole::Ingress => return None,
         // The proxy works, so this causes no other problem.
         ProxyFaultKind::Bypassed => return None,
         ProxyFaultKind::Unresponsive => (

@@ -4,6 +4,7 @@
 //! both summaries for a while, and the connected entry wins. If one replica's proxy list is truncated, sidecars that other
 //! replicas report as disconnected are omitted, because they may have moved to that replica.
 
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::requests::{RECENT_WINDOW_MS, RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
@@ -52,10 +53,9 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         pieces.iter().flat_map(|piece| &piece.summary.undeclared_http).collect();
     let coverage = pieces.iter().flat_map(|piece| piece.summary.route_coverage.iter().flatten());
     let coverage: BTreeSet<_> = coverage.collect();
-    let findings: BTreeSet<_> = pieces.iter().flat_map(|piece| &piece.summary.config_findings).collect();
     let supports_routes = pieces.iter().all(|piece| piece.summary.route_coverage.is_some());
     let summary = ClusterHealthSummary {
-        config_findings: findings.into_iter().cloned().collect(),
+        config_findings: findings(&pieces),
         more_config_findings: pieces
             .iter()
             .map(|piece| piece.summary.more_config_findings)
@@ -78,6 +78,14 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         ..merged.into_summary()
     };
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
+}
+
+/// A proxy connects to one replica, so a Gateway has none only if every replica reports that.
+fn findings(pieces: &[ReplicaSummary]) -> Vec<ConfigFinding> {
+    let all = || pieces.iter().map(|piece| &piece.summary.config_findings);
+    let mut findings: BTreeSet<&ConfigFinding> = all().flatten().collect();
+    findings.retain(|finding| finding.kind != FindingKind::NoProxy || all().all(|own| own.contains(finding)));
+    findings.into_iter().cloned().collect()
 }
 
 /// Only the leader reports. While leadership moves, the worst report on an object counts.
@@ -284,6 +292,18 @@ mod tests {
         let pieces =
             vec![replica(vec![missing.clone(), stale.clone(), elsewhere]), replica(vec![stale.clone()])];
         assert_eq!(merge(pieces).unwrap().summary.sidecar_faults, [missing, stale]);
+    }
+
+    #[test]
+    fn a_gateway_has_no_proxy_only_if_every_replica_says_so() {
+        let [down, served] =
+            ["down", "served"].map(|name| ConfigFinding::new(FindingKind::NoProxy, &name, "", "", ""));
+        let expired = ConfigFinding { kind: FindingKind::CertificateExpired, ..served.clone() };
+        let replica = |config_findings| {
+            piece(0, ClusterHealthSummary { config_findings, ..ClusterHealthSummary::default() })
+        };
+        let pieces = vec![replica(vec![down.clone(), served, expired.clone()]), replica(vec![down.clone()])];
+        assert_eq!(merge(pieces).unwrap().summary.config_findings, [down, expired]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::components::HealthLevel;
 use sealane_api::requests::{RequestRow, RequestStats};
 use sealane_api::{Problem, Service, Severity};
-use sealane_diagnostics::problem::{ProblemSeverity, error_rate_severity};
+use sealane_diagnostics::problem::{ProblemSeverity, error_rate_severity, is_ingress_workload};
 
 /// The sum of some rows. Percentiles cannot be added, so it has no latency.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -11,6 +11,8 @@ pub(crate) struct RequestTotals {
     pub(crate) requests: u64,
     pub(crate) failures: u64,
     pub(crate) refused: u64,
+    /// The part of `refused` that Gateways refused to outside clients, which is no fault.
+    pub(crate) refused_at_ingress: u64,
     pub(crate) cancelled: u64,
     pub(crate) per_second: f64,
     pub(crate) has_plaintext: bool,
@@ -27,6 +29,9 @@ impl RequestTotals {
         self.requests = self.requests.saturating_add(row.requests);
         self.failures = self.failures.saturating_add(row.failures);
         self.refused = self.refused.saturating_add(row.refused);
+        if row.labels.service.as_deref().is_some_and(is_ingress_workload) {
+            self.refused_at_ingress = self.refused_at_ingress.saturating_add(row.refused);
+        }
         self.cancelled = self.cancelled.saturating_add(row.cancelled);
         self.per_second += row.stats.per_second;
         // A request that reached no cluster crossed no network.
@@ -60,7 +65,8 @@ impl RequestTotals {
 
     /// Refusals are at most a warning, because the mesh does what it was configured to do.
     pub(crate) fn refusal_level(&self) -> HealthLevel {
-        share_level(self.refused, self.requests).max(HealthLevel::Warning)
+        share_level(self.refused.saturating_sub(self.refused_at_ingress), self.requests)
+            .max(HealthLevel::Warning)
     }
 
     pub(crate) fn level(&self) -> HealthLevel {

@@ -5,9 +5,10 @@
 use super::baseline::{Baseline, NEARLY_ALL_PERCENT};
 use super::finding::{
     Finding, MIN_FAILED_REQUESTS, Symptom, SymptomKind, describe_latency, describe_statuses,
-    error_rate_severity, percent,
+    error_rate_severity, percent, unanimous,
 };
 use super::index::{BackendRequests, ClusterRequests, IndexedPod, WindowedCounts, sum};
+use super::outside_clients::is_ingress_workload;
 use super::response_class::ResponseClass;
 use crate::problem::context::DiagnosisContext;
 use crate::problem::formatting::{list, pluralize, quote_untrusted};
@@ -246,6 +247,8 @@ impl<'a> Comparison<'a, '_> {
             .flows
             .iter()
             .filter(|one| one.flow.to_cluster == Some(self.cluster) && class.count(&one.counts.minute) > 0);
+        let is_from_outside =
+            unanimous(rejected.clone().map(|one| is_ingress_workload(one.flow.from_workload))) == Some(true);
         let routes: BTreeSet<&str> =
             rejected.map(|one| one.flow.edge.route.as_str()).filter(|route| !route.is_empty()).collect();
         let routes = list(routes.into_iter().map(quote_untrusted));
@@ -255,9 +258,8 @@ impl<'a> Comparison<'a, '_> {
             format!("check the filters and backends of the route {routes}, and look for a new version")
         };
         // A crawler's requests can outnumber all others, and harm none.
-        let is_harmless = class != ResponseClass::ClientError
+        let is_harmless = (is_from_outside || (class != ResponseClass::ClientError && routes.is_empty()))
             && !is_at_some_pods
-            && routes.is_empty()
             && !self.usual.replaces_regular(class, &requests.at_callers.minute);
         let share = describe_share(class, seen);
         let response = if class == ResponseClass::Redirect { "a redirect" } else { "a client error" };

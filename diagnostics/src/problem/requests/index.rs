@@ -1,5 +1,6 @@
 //! The request reports of all clusters, by backend and by called cluster.
 
+use super::outside_clients::is_client_fault;
 use crate::problem::context::DiagnosisContext;
 use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::requests::{
@@ -156,7 +157,7 @@ impl<'a> RequestIndex<'a> {
                     .insert(&edge.workload);
             }
         }
-        for error in &summary.proxy_errors {
+        for error in summary.proxy_errors.iter().filter(|error| !is_client_fault(error)) {
             let is_ongoing = !recent.is_reported
                 || recent.errors.contains(&(
                     &error.edge,

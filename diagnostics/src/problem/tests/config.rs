@@ -51,6 +51,29 @@ fn suspected_cluster_is_reported_only_if_no_member_has_its_name() {
 }
 
 #[test]
+fn a_gateway_that_fails_its_clients_is_an_error() {
+    for (kind, code, severity) in [
+        (FindingKind::NoProxy, Code::IngressDown, ProblemSeverity::Error),
+        (FindingKind::NotServing, Code::IngressInvalid, ProblemSeverity::Warning),
+        (FindingKind::CertificateExpired, Code::IngressCertificateExpiring, ProblemSeverity::Error),
+        (FindingKind::CertificateExpiring, Code::IngressCertificateExpiring, ProblemSeverity::Warning),
+    ] {
+        let mut fixture = DiagnosisFixture::shop();
+        fixture.summary("east").config_findings.push(ConfigFinding::new(
+            kind,
+            &"Gateway shop/public",
+            "",
+            "",
+            "",
+        ));
+        assert_eq!(
+            Vec::from_iter(fixture.problems().iter().map(|found| (found.code, found.severity))),
+            [(code, severity)]
+        );
+    }
+}
+
+#[test]
 fn findings_beyond_the_limit_are_counted() {
     let mut fixture = DiagnosisFixture::shop();
     fixture.summary("east").config_findings =

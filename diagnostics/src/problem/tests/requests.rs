@@ -99,6 +99,32 @@ fn errors_of_proxies_are_named_by_their_cause() {
 }
 
 #[test]
+fn outside_clients_raise_no_alarm_but_faults_behind_an_ingress_do() {
+    const INGRESS: &str = "sealane-ingress-public";
+    check(&[
+        ("unknown hosts", |f| f.rejected(INGRESS, NoRoute, 500), ""),
+        ("malformed", |f| f.rejected(INGRESS, BadRequest, 500), ""),
+        ("no token", |f| f.rejected(INGRESS, Unauthenticated, 500), ""),
+        (
+            "denied at the edge",
+            |f| {
+                let error = &mut f.rejected(INGRESS, NoRoute, 500).summary("west").requests.proxy_errors[0];
+                (error.cause, error.edge.peer_cluster) = (Denied, None);
+                f
+            },
+            "",
+        ),
+        (
+            "scanner",
+            |f| f.cart(&[ok(900)]).requests(INGRESS, "cart", &[answered(9_000, 403)]),
+            "notice client-errors cart",
+        ),
+        ("the backend denies", |f| f.rejected(INGRESS, Denied, 50), "error caller-not-allowed cart"),
+        ("no backend", |f| f.rejected(INGRESS, InvalidRoute, 50), "error route-fails-requests cart"),
+    ]);
+}
+
+#[test]
 fn failing_and_slow_applications_are_named() {
     check(&[
         ("half", |f| f.cart(&[ok(50), failed(50)]), "error high-error-rate cart"),

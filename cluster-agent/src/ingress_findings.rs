@@ -1,0 +1,241 @@
+//! Findings about Gateways: their conditions and those of their routes, their certificates, and whether they have a proxy.
+
+use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
+use sealane_agent_ingress::output::{
+    Certificate, CertifiedKey, ObjectStatus, TranslatedGateway, Translation,
+};
+use sealane_agent_ingress::workload_name;
+use sealane_agent_model::ingress::IngressState;
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::ServiceKey;
+use sealane_core::time::Millis;
+use sealane_route::compile::RouteCondition;
+use sealane_runtime::monotonic_clock::now_ms;
+use sealane_runtime::watch_ext::next_change;
+use sealane_trust::clock::{self, rfc3339};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The minimum interval between two checks, each of which scans all routes and proxies.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of checks without a change, because certificates and grace periods expire.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a Gateway's first proxy may take to start or to reconnect.
+const NO_PROXY_GRACE_PERIOD_MS: u64 = 30_000;
+/// The longest warning before a certificate expires.
+const MAX_EXPIRY_WARNING_MS: u64 = 21 * 24 * 3_600_000;
+
+/// Publishes the findings until it is dropped.
+pub(crate) async fn watch_gateways(
+    mut ingress: watch::Receiver<Option<Arc<IngressState>>>,
+    proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+    publish: impl Fn(Vec<ConfigFinding>),
+) {
+    let mut unserved = UnservedGateways::default();
+    loop {
+        let Some(state) = ingress.wait_for(Option::is_some).await.ok().and_then(|state| state.clone()) else {
+            return std::future::pending().await;
+        };
+        let translation = &state.translation;
+        let mut findings = unserved.update(translation, &connected_workloads(&proxies.borrow()), now_ms());
+        findings.extend(object_findings(translation).chain(route_findings(translation)));
+        for (name, gateway) in &translation.gateways {
+            findings.extend(
+                certificates(gateway)
+                    .filter_map(|(secret, key)| certificate_finding(name, secret, key, clock::now())),
+            );
+        }
+        publish(findings);
+        tokio::time::sleep(MIN_CHECK_INTERVAL).await;
+        tokio::select! {
+            () = next_change(&mut ingress) => {}
+            () = tokio::time::sleep(RESYNC_INTERVAL), if !translation.gateways.is_empty() => {}
+        }
+    }
+}
+
+/// The workload of a Gateway's proxies, as `NAMESPACE/SERVICEACCOUNT`.
+pub(crate) fn workload_of(gateway: &ObjectName) -> String {
+    format!("{}/{}", gateway.namespace, workload_name(&gateway.name))
+}
+
+/// The service under which a Gateway's proxies count the requests that have no backend.
+pub(crate) fn service_of(gateway: &ObjectName) -> Option<ServiceKey> {
+    workload_of(gateway).parse().ok()
+}
+
+fn connected_workloads(proxies: &BTreeMap<u64, ProxyStatus>) -> BTreeSet<String> {
+    let workload = |proxy: &ProxyStatus| {
+        SpiffeId::parse(&proxy.spiffe_id)
+            .ok()?
+            .workload_name()
+            .map(|(namespace, account)| format!("{namespace}/{account}"))
+    };
+    proxies.values().filter(|proxy| proxy.role == "ingress").filter_map(workload).collect()
+}
+
+/// Since when each Gateway with listeners has had no proxy, in monotonic milliseconds.
+#[derive(Default)]
+struct UnservedGateways(BTreeMap<ObjectName, u64>);
+
+impl UnservedGateways {
+    fn update(
+        &mut self,
+        translation: &Translation,
+        connected: &BTreeSet<String>,
+        now: u64,
+    ) -> Vec<ConfigFinding> {
+        let unserved = translation.gateways.iter().filter(|(name, gateway)| {
+            !gateway.config.listeners.is_empty() && !connected.contains(&workload_of(name))
+        });
+        self.0 = unserved.map(|(name, _)| (name.clone(), self.0.get(name).copied().unwrap_or(now))).collect();
+        let overdue =
+            self.0.iter().filter(|(_, since)| now.saturating_sub(**since) >= NO_PROXY_GRACE_PERIOD_MS);
+        let cause = "has no proxy that is connected to its agent";
+        let effect = "clients cannot connect, unless a proxy still runs with an old configuration";
+        overdue
+            .map(|(name, _)| {
+                ConfigFinding::new(FindingKind::NoProxy, &format!("Gateway {name}"), "status", cause, effect)
+            })
+            .collect()
+    }
+}
+
+/// The usable certificates of a Gateway, with their Secrets.
+pub(crate) fn certificates(gateway: &TranslatedGateway) -> impl Iterator<Item = (&String, &CertifiedKey)> {
+    gateway.certificates.iter().filter_map(|(secret, certificate)| match &**certificate {
+        Certificate::Valid(key) => Some((secret, key)),
+        Certificate::Invalid => None,
+    })
+}
+
+/// cert-manager renews with a third of the lifetime left, so the warning begins only with a quarter.
+pub(crate) fn certificate_finding(
+    gateway: &ObjectName,
+    secret: &str,
+    key: &CertifiedKey,
+    now: Millis,
+) -> Option<ConfigFinding> {
+    let warning_ms = MAX_EXPIRY_WARNING_MS.min(key.not_after.since(key.not_before) / 4);
+    let (kind, verb, time) = match key.not_after.since(now) {
+        0 => (FindingKind::CertificateExpired, "expired at", key.not_after),
+        _ if now < key.not_before => (FindingKind::CertificateExpired, "is not valid before", key.not_before),
+        left if left < warning_ms => (FindingKind::CertificateExpiring, "expires at", key.not_after),
+        _ => return None,
+    };
+    let effect = if kind == FindingKind::CertificateExpired {
+        "TLS handshakes fail"
+    } else {
+        "TLS handshakes will fail then"
+    };
+    let cause = format!("uses the certificate in Secret {secret}, which {verb} {}", rfc3339(time));
+    Some(ConfigFinding::new(kind, &format!("Gateway {gateway}"), &format!("Secret {secret}"), &cause, effect))
+}
+
+/// The findings about GatewayClasses, Gateways, ListenerSets and BackendTLSPolicies.
+pub(crate) fn object_findings(translation: &Translation) -> impl Iterator<Item = ConfigFinding> {
+    translation.statuses.iter().flat_map(|((kind, name), status)| status_findings(*kind, name, status))
+}
+
+/// The condition that says most. The others follow from it.
+fn main_fault<'a>(conditions: impl IntoIterator<Item = &'a RouteCondition>) -> Option<&'a RouteCondition> {
+    let faults = conditions.into_iter().filter(|condition| condition.is_problem());
+    faults.min_by_key(|condition| (condition.kind != "ResolvedRefs", condition.kind == "Programmed"))
+}
+
+fn status_findings(kind: IngressKind, name: &ObjectName, status: &ObjectStatus) -> Vec<ConfigFinding> {
+    let finding = |field: &str, what: &str, fault: &RouteCondition, effect: &str| {
+        let cause = format!("{what} ({}): {}", fault.reason, fault.message);
+        ConfigFinding::new(
+            FindingKind::NotServing,
+            &format!("{} {name}", kind.as_str()),
+            field,
+            &cause,
+            effect,
+        )
+    };
+    let own =
+        status.conditions.iter().chain(status.ancestors.iter().flat_map(|ancestor| &ancestor.conditions));
+    let own = own.filter(|condition| {
+        condition.kind != "Programmed"
+            && (condition.reason != "ListenersNotValid" || status.listeners.is_empty())
+    });
+    let mut findings = Vec::new();
+    if let Some(fault) = main_fault(own) {
+        if fault.kind != "ResolvedRefs" {
+            return vec![finding("spec", "is not accepted", fault, "clients are not served as it says")];
+        }
+        findings.push(finding("spec", "has an unusable reference", fault, "requests that need it fail"));
+    }
+    for listener in &status.listeners {
+        let Some(fault) = main_fault(&listener.conditions) else { continue };
+        let what = if fault.kind == "ResolvedRefs" { "has an unusable reference in" } else { "cannot use" };
+        let effect = match listener
+            .conditions
+            .iter()
+            .any(|condition| condition.kind == "Programmed" && condition.is_true)
+        {
+            true => "the listener keeps serving with what is valid",
+            false => "the listener's clients cannot connect",
+        };
+        let name = &listener.name;
+        findings.push(finding(
+            &format!("the listener {name}"),
+            &format!("{what} its listener {name}"),
+            fault,
+            effect,
+        ));
+    }
+    findings
+}
+
+/// The findings about the routes of Gateways.
+pub(crate) fn route_findings(translation: &Translation) -> BTreeSet<ConfigFinding> {
+    let mut findings = BTreeSet::new();
+    for (key, status) in &translation.routes {
+        for parent in &status.parents {
+            let Some(fault) = parent.conditions.iter().find(|condition| condition.is_problem()) else {
+                continue;
+            };
+            let (kind, field, what, effect) = match fault.kind {
+                "ResolvedRefs" => (
+                    FindingKind::MissingBackend,
+                    "spec.rules",
+                    "has an unusable backend at",
+                    "requests for that backend fail",
+                ),
+                "PartiallyInvalid" => (
+                    FindingKind::InvalidRule,
+                    "spec.rules",
+                    "has an invalid rule at",
+                    "that rule gets no request",
+                ),
+                _ => (
+                    FindingKind::NotAccepted,
+                    "spec",
+                    "is not accepted by",
+                    "it gets no request from this parent",
+                ),
+            };
+            let cause = format!("{what} Gateway {} ({}): {}", parent.gateway, fault.reason, fault.message);
+            findings.insert(ConfigFinding {
+                service: service_of(&parent.gateway),
+                ..ConfigFinding::new(kind, key, field, &cause, effect)
+            });
+        }
+    }
+    findings
+}
+
+/// Adds the findings about Gateways to those about the mesh. A fault of a route's rules counts once for both kinds of parents.
+pub(crate) fn merge(of_mesh: &mut Vec<ConfigFinding>, of_gateways: impl IntoIterator<Item = ConfigFinding>) {
+    let of_rules =
+        of_mesh.iter().filter(|found| found.kind != FindingKind::NotAccepted && found.owner.is_none());
+    let known: BTreeSet<_> = of_rules.map(|found| (found.kind, found.object.clone())).collect();
+    of_mesh
+        .extend(of_gateways.into_iter().filter(|found| !known.contains(&(found.kind, found.object.clone()))));
+}
