@@ -4,6 +4,7 @@
 
 use crate::access::{AccessReport, CheckedCaller};
 use crate::config_objects::{ClusterObjects, ConfigCategory, ConfigFilter, ReportedFinding};
+use crate::ingress::{ClusterGateways, UrlRequest};
 use crate::routes::{
     BackendTarget, ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares,
     SharesChange,
@@ -37,6 +38,13 @@ pub enum RouteQuery {
         request: ExplainedRequest,
         /// What the cluster's proxies have ejected.
         #[serde(default)]
+        ejections: Vec<EjectedEndpoints>,
+    },
+    /// What do the cluster's Gateways do with this request?
+    ExplainUrl {
+        /// The request.
+        request: UrlRequest,
+        /// What the cluster's proxies have ejected.
         ejections: Vec<EjectedEndpoints>,
     },
     /// Where does the traffic for this import go?
@@ -82,6 +90,8 @@ pub enum RouteAnswer {
     Rollout(ReplicaRollout),
     /// The verdict of each rule.
     Explain(MatchedRoutes),
+    /// The decision of each Gateway.
+    ExplainUrl(ClusterGateways),
     /// The present traffic.
     Shares {
         /// The shares.

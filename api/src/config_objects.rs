@@ -32,6 +32,9 @@ pub struct ConfigObject {
     pub name: String,
     /// The services that it applies to, as `NAMESPACE/NAME`; at most 64.
     pub services: Vec<String>,
+    /// The Gateways that it applies to, as `NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateways: Vec<String>,
     /// Whether it is federation-wide.
     pub federated: bool,
     /// One readable line for each rule or setting. No line has a header's value.

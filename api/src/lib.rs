@@ -9,6 +9,7 @@ pub mod config_objects;
 mod events;
 mod foreign;
 mod history;
+pub mod ingress;
 mod observations;
 mod problems;
 pub mod requests;

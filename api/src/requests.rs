@@ -378,6 +378,12 @@ pub struct TappedRequest {
     /// Why AccessPolicies in audit mode would refuse it. Only the called end knows.
     #[serde(default)]
     pub audit: String,
+    /// The IP address of an outside client. Only the proxy of a Gateway knows it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub client: String,
+    /// The host name that an outside client requested.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub host: String,
 }
 
 #[cfg(test)]

@@ -176,7 +176,7 @@ pub struct MatchedRoutes {
 }
 
 /// How the routes of one port treat a request.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 pub struct MatchedPort {
     /// The Service port.
     pub port: u16,
@@ -214,6 +214,9 @@ pub struct BackendShare {
     /// What happens to the share if the proxy does not forward it, such as `is redirected`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub response: Option<String>,
+    /// Whether that response is a redirect, and so no failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub redirects: bool,
     /// The service that gets the share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<BackendTarget>,

@@ -8,7 +8,7 @@ use crate::backup::{self, BackupArgs, RestoreFromArgs};
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::config_objects::{self, ConfigListArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
-use crate::commands::explain::RequestArgs;
+use crate::commands::explain::{ExplainArgs, RequestArgs};
 use crate::commands::history::HistoryArgs;
 use crate::commands::mesh::MeshCommand;
 use crate::commands::problem;
@@ -83,6 +83,7 @@ impl Args {
     /// Parses a command line, and rejects different credentials before and after the command name.
     fn try_read(line: &[OsString]) -> Result<Self, clap::Error> {
         let args = Args::try_parse_from(line)?;
+        args.command.check_options()?;
         // clap keeps only the last value of a global option, so parse the options before the command name separately.
         let root = GlobalArgs::augment_args(clap::Command::new("sealane")).allow_external_subcommands(true);
         let first = root.try_get_matches_from(line).ok().and_then(|mut m| m.remove_one::<PathBuf>("context"));
@@ -186,12 +187,12 @@ pub enum Command {
         watch: WatchArgs,
     },
     /// Explain the routing from one cluster to a service: every endpoint and gateway, used or not, with the reason. Or show
-    /// which rule of its routes takes a request.
+    /// which rule of its routes takes a request, or what the Gateways do with a URL.
     #[command(after_help = examples::EXPLAIN)]
     Explain {
-        /// The service, and the calling cluster.
+        /// The service or the URL, and the calling cluster.
         #[command(flatten)]
-        asked: ServiceFromArgs,
+        asked: ExplainArgs,
         /// The watch options.
         #[command(flatten)]
         watch: WatchArgs,
@@ -334,6 +335,20 @@ pub enum Command {
 }
 
 impl Command {
+    /// Checks the combinations of options that depend on an argument's value.
+    ///
+    /// # Errors
+    /// Fails with a usage error.
+    pub fn check_options(&self) -> Result<(), clap::Error> {
+        match self {
+            Command::Explain { asked, request, .. } => {
+                request.check_options(&asked.service, asked.from.as_ref())
+            }
+            Command::Check(args) => args.check_options(),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the command supports `--output`, although it uses no administrator's context.
     #[must_use]
     pub fn has_format(&self) -> bool {

@@ -3,6 +3,7 @@
 pub mod check;
 pub mod clusters;
 pub mod config_objects;
+pub mod destination;
 pub mod diagnose;
 pub mod expire_leases;
 pub mod explain;

@@ -334,6 +334,7 @@ impl Agent {
             lines: self.channels.access.clone(),
         };
         tasks.spawn(uplink::run_access_reporter(access, stop.clone()));
+        tasks.spawn(route_status::report_ingress_findings(&self.channels, stop.clone()));
         tasks.spawn(route_status::report_access_findings(
             self.channels.policy_status_inputs(&index, &leadership),
             self.channels.connection_stats.clone(),
@@ -463,6 +464,7 @@ impl Agent {
                 .with_taps(self.args.telemetry.allow_tap.then(|| c.connection_stats.clone()))
                 .with_routes(RouteQuerySources {
                     lists: ListSources {
+                        ingress: c.ingress.subscribe(),
                         routes: c.route_statuses.subscribe(),
                         access: c.policy_status_inputs(index, leadership),
                         sharing: self.args.telemetry.config_sharing(),

@@ -6,6 +6,7 @@ mod absence;
 mod access;
 mod error;
 mod explain;
+mod explain_url;
 mod list;
 mod outage;
 mod pod_names;
@@ -25,6 +26,7 @@ use sealane_core::name::{ClusterName, Namespace, PodKey};
 use sealane_core::time::Millis;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, ObjectMetadata, RoutingObject};
+use sealane_trust::clock;
 use shares::TrafficModel;
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::watch;
@@ -55,7 +57,7 @@ impl RouteQuerySources {
             .map_err(|error| format!("the agent does not support this query ({error}): upgrade it"))?;
         let config = self.common.borrow().clone().ok_or("the agent has not read its cluster yet")?;
         let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let (cluster, config, tables) = (&self.cluster, &*config, &*config.routes);
+        let (cluster, config, ingress) = (&self.cluster, &*config, self.lists.ingress.borrow().clone());
         let answer = match query {
             RouteQuery::List { category, filter } => RouteAnswer::List(
                 self.lists
@@ -71,10 +73,15 @@ impl RouteQuerySources {
                         !rollout::is_starting(proxy.status.pod.as_deref(), &proxy.routes, is_ready)
                     });
                 }
-                let mut rollout = rollout::check(config, &proxies, &objects, revision.as_deref())?;
+                let mut rollout =
+                    rollout::check(config, ingress.as_deref(), &proxies, &objects, revision.as_deref())?;
                 let keys = objects.iter().map(object_key).collect::<Result<Vec<_>, _>>()?;
-                let lacking =
-                    keys.iter().filter(|key| tables.objects().get(key).is_none()).cloned().collect();
+                let lacking = keys
+                    .iter()
+                    .zip(&rollout.objects)
+                    .filter(|(_, object)| object.own.is_none())
+                    .map(|(key, _)| key.clone())
+                    .collect();
                 let absences = tokio::runtime::Handle::current().block_on(self.source.absences(lacking));
                 for (object, key) in rollout.objects.iter_mut().zip(&keys) {
                     object.absence = absences.get(key).copied();
@@ -85,6 +92,13 @@ impl RouteQuerySources {
                 let index = index();
                 let model = TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index) };
                 RouteAnswer::Explain(explain::explain(model, &service, request)?)
+            }
+            RouteQuery::ExplainUrl { request, ejections } => {
+                let index = index();
+                let model = TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index) };
+                let explained = ingress
+                    .map(|state| explain_url::explain(model, &state.translation, &request, clock::now()));
+                RouteAnswer::ExplainUrl(explained.unwrap_or_default())
             }
             RouteQuery::Shares { service, ejections } => explain::shares(
                 TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index()) },

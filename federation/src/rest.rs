@@ -15,6 +15,7 @@ mod etag;
 mod events;
 mod explain;
 mod explain_request;
+mod explain_url;
 mod foreign;
 mod history;
 mod introspection;
@@ -76,6 +77,7 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/services", get(service::services))
         .route("/services/{namespace}/{name}", get(service::service))
         .route("/services/{namespace}/{name}/endpoints", get(service::endpoints))
+        .route("/explain", post(explain_url::explain_url))
         .route("/explain/{namespace}/{name}", get(explain::explain).post(explain_request::explain_request))
         .route("/rollout", post(rollout::rollout))
         .route("/routes", get(config_objects::routes))

@@ -11,6 +11,7 @@ use futures::stream::{self, Stream, StreamExt};
 use http::response::Parts;
 use http::{HeaderMap, StatusCode};
 use hyper::body::Bytes;
+use sealane_api::ingress::{UrlExplanation, UrlRequest};
 use sealane_api::routes::{ExplainedRequest, RequestExplanation, Rollout, RolloutRequest};
 use sealane_api::{
     ApiError, Cluster, Clusters, Endpoints, ErrorCode, Explanation, History, LeaseState, OneCluster,
@@ -237,6 +238,14 @@ impl StatusClient {
     ) -> Result<RequestExplanation> {
         self.request(&format!("explain/{service}?from={from}"), Some(serde_json::to_vec(request)?.into()))
             .await
+    }
+
+    /// POST /api/v1/explain.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or there is no such cluster.
+    pub async fn explain_url(&self, request: &UrlRequest) -> Result<UrlExplanation> {
+        self.request("explain", Some(serde_json::to_vec(request)?.into())).await
     }
 
     /// POST /api/v1/rollout.

@@ -9,7 +9,9 @@ mod host;
 mod mesh;
 mod nodes;
 mod report;
+mod url;
 
+use super::destination::Destination;
 use crate::k8s::KubeconfigArgs;
 use crate::options::GlobalArgs;
 use anyhow::{Result, ensure};
@@ -17,7 +19,7 @@ use clap::Args;
 use report::CheckReport;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
-use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_core::name::{ClusterName, Namespace};
 use sealane_runtime::egress::EgressTarget;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -29,6 +31,8 @@ Examples:
   sealane check                                     the servers, clusters, services and certificates
   sealane check shop/pay --from east                make a call as a pod of east does, and name the first broken step
   sealane check shop/pay --from east --to west --http /healthz
+  sealane check https://shop.example.com/cart       its Gateways and backends, and a GET from this machine
+  sealane check https://shop.example.com --from east --address 192.0.2.10 --ca-file ca.crt
   sealane check --pre --kube-context east           before an installation: the cluster, and your rights there
   sealane check --pre --reach s1.example.org:7443   before an installation: this machine
   sealane check --mesh shop --kube-context east     what the label sealane.dev/mesh=sidecar on shop would change
@@ -44,22 +48,25 @@ This needs the certificate of an administrator.";
 /// Arguments of `sealane check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// Test a call to this service. Without it, the command checks the federation.
-    #[arg(value_name = "NAMESPACE/NAME", requires = "from", conflicts_with = "pre")]
-    pub service: Option<ServiceKey>,
-    /// The calling cluster.
+    /// Test a call to this service, or a request for this URL. Without it, the command checks the federation.
+    #[arg(value_name = "NAMESPACE/NAME|URL", conflicts_with = "pre")]
+    pub service: Option<Destination>,
+    /// The calling cluster, which a service requires. For a URL, the Gateway's cluster [default: all].
     #[arg(long, value_name = "CLUSTER", requires = "service")]
     pub from: Option<ClusterName>,
     /// The options of the test call.
     #[command(flatten)]
     pub call: TestCallArgs,
+    /// The options of the request for a URL.
+    #[command(flatten)]
+    pub url: url::UrlCheckArgs,
     /// Check whether Sealane can be installed: on this machine, or in the Kubernetes cluster of --kube-context. This needs
     /// no federation.
     #[arg(long)]
     pub pre: bool,
     /// Show what the label sealane.dev/mesh would change for this namespace, in the Kubernetes cluster of
     /// --kube-context. This only reads the cluster.
-    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["service", "from", "to", "port", "http", "proxy", "pre", "listen", "reach"])]
+    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["service", "from", "to", "port", "http", "proxy", "address", "ca_file", "pre", "listen", "reach"])]
     pub mesh: Option<Namespace>,
     /// The label's value for --mesh [default: node if the namespace has that value, otherwise sidecar].
     #[arg(long, value_enum, value_name = "MODE", requires = "mesh")]
@@ -67,6 +74,20 @@ pub struct CheckArgs {
     /// The options of the preflight checks.
     #[command(flatten)]
     pub before: PreflightArgs,
+}
+
+impl CheckArgs {
+    pub(crate) fn check_options(&self) -> Result<(), clap::Error> {
+        let CheckArgs { service: Some(destination), from, call, url, .. } = self else { return Ok(()) };
+        let of_services = [
+            ("--to", call.to.is_some()),
+            ("--port", call.port.is_some()),
+            ("--http", call.http.is_some()),
+            ("--proxy", call.proxy.is_some()),
+        ];
+        let of_urls = [("--address", url.address.is_some()), ("--ca-file", url.ca_file.is_some())];
+        destination.check_options(from.as_ref(), &of_services, &of_urls)
+    }
 }
 
 /// The options of a test call.
@@ -125,7 +146,7 @@ fn target(text: &str) -> Result<EgressTarget, InvalidReachAddress> {
 /// Fails if there is no administrator's context, no proxy could make the test call, or `--mesh` cannot read the cluster.
 pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     let format = global.output;
-    let CheckArgs { service, from, call, pre, mesh, mesh_mode, before } = args;
+    let CheckArgs { service, from, call, url, pre, mesh, mesh_mode, before } = args;
     if let Some(namespace) = mesh {
         return CheckReport::new(mesh::groups(&before.access, namespace, mesh_mode).await?).print(format);
     }
@@ -137,16 +158,19 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
         return CheckReport::new(groups).print(format);
     }
     let context = AdminContext::load(&global.credentials_dir())?;
-    let (Some(service), Some(from)) = (service, from) else {
+    let (Some(Destination::Service(service)), Some(from)) = (&service, &from) else {
         let mut client = StatusClient::new(context).consistent(global.consistent);
         client.refresh_members().await;
-        return CheckReport::new(federation::groups(&client).await).print(format);
+        let groups = match &service {
+            Some(Destination::Url(request)) => url::groups(&client, request, from.as_ref(), &url).await?,
+            _ => federation::groups(&client).await,
+        };
+        return CheckReport::new(groups).print(format);
     };
     context.check_expiry()?;
     let mut client = StatusClient::new(context);
     client.refresh_members().await;
-    connectivity::run(&client, connectivity::TestCallEnds { service: &service, from: &from }, &call, format)
-        .await
+    connectivity::run(&client, connectivity::TestCallEnds { service, from }, &call, format).await
 }
 
 #[cfg(test)]
@@ -167,7 +191,12 @@ mod tests {
 
     #[test]
     fn options_that_would_have_no_effect_are_refused() {
-        let parses = |line: &str| Args::try_parse_from(line.split(' ')).is_ok();
+        let parses = |line: &str| {
+            Args::try_parse_from(line.split(' ')).and_then(|args| args.command.check_options()).is_ok()
+        };
+        assert!(parses("sealane check https://a.test --address ::1"));
+        assert!(!parses("sealane check https://a.test --to west"));
+        assert!(!parses("sealane check shop/pay --from east --address ::1"));
         assert!(parses("sealane check shop/pay --from east --port 80"));
         assert!(parses("sealane check --mesh shop --kube-context east"));
         for other in ["--pre", "shop/pay --from east", "--port 80", "--reach s1:1"] {

@@ -125,7 +125,8 @@ fn row(object: &ConfigObject) -> [String; 6] {
         (None, 1) => "1 finding".to_owned(),
         (None, count) => format!("{count} findings"),
     };
-    let services = match object.services.as_slice() {
+    let gateways = object.gateways.iter().map(|gateway| format!("Gateway {gateway}"));
+    let services = match Vec::from_iter(gateways.chain(object.services.iter().cloned())).as_slice() {
         [] => "-".to_owned(),
         [first, _, _, ..] => format!("{first} and others"),
         few => few.join(", "),

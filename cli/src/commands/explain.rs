@@ -2,28 +2,50 @@
 //! cluster's liveness evidence, and the callers that its policies deny.
 
 mod request;
+mod url;
 
 pub use request::RequestArgs;
 
+use super::destination::Destination;
 use crate::options::ServiceFromArgs;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use sealane_api::{CallSide, Cause, Decision, Explanation, SeenFailure, SubjectKind};
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat, ago};
 use sealane_client::rest::StatusClient;
+use sealane_core::name::ClusterName;
 use sealane_core::text::one_line;
 use std::time::Duration;
 
-/// Runs `sealane explain` for a service and a calling cluster.
+/// What `sealane explain` is about.
+#[derive(Debug, Clone, clap::Args)]
+pub struct ExplainArgs {
+    /// The target service, or a URL that a Gateway serves.
+    #[arg(value_name = "NAMESPACE/NAME|URL")]
+    pub service: Destination,
+    /// The calling cluster, which a service requires. For a URL, the Gateway's cluster [default: all].
+    #[arg(long, value_name = "CLUSTER")]
+    pub from: Option<ClusterName>,
+}
+
+/// Runs `sealane explain`.
 ///
 /// # Errors
-/// Fails if no server responds or there is no such cluster. Also fails, after printing, if no cluster exports the service.
+/// Fails if no server responds or there is no such cluster. Also fails, after printing, if no cluster exports the service, or no
+/// Gateway serves the URL.
 pub async fn run(
     client: &StatusClient,
-    query: &ServiceFromArgs,
+    args: &ExplainArgs,
     request: &RequestArgs,
     format: OutputFormat,
 ) -> Result<()> {
+    let service = match &args.service {
+        Destination::Service(service) => service.clone(),
+        Destination::Url(url) => {
+            return url::run(client, &request.for_url(url, args.from.as_ref()), format).await;
+        }
+    };
+    let query = &ServiceFromArgs { service, from: args.from.clone().context("a service needs --from")? };
     if *request != RequestArgs::default() {
         return request::run(client, query, request, format).await;
     }

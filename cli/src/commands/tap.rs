@@ -191,6 +191,8 @@ fn text(request: &TappedRequest) -> String {
     let details = [
         request.outcome.map(|outcome| outcome.as_str().to_owned()),
         request.grpc_status.map(|code| format!("grpc={}", grpc_name(code))),
+        (!request.client.is_empty()).then(|| format!("client={}", request.client)),
+        (!request.host.is_empty()).then(|| format!("host={}", request.host)),
         (!request.proxy.is_empty() && request.proxy != request.to_pod)
             .then(|| format!("proxy={}", request.proxy)),
         (!request.to_pod.is_empty()).then(|| format!("pod={}", request.to_pod)),

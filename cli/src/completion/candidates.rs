@@ -1,5 +1,6 @@
 //! Determines how to complete a command line, from clap's commands and options.
 
+use crate::commands::destination::Destination;
 use clap::{Arg, Command};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
@@ -122,7 +123,7 @@ fn values(arg: &Arg) -> CompletionKind {
         CompletionKind::Words(visible.map(|v| (v.get_name().to_owned(), description(v.get_help()))).collect())
     } else if kind == TypeId::of::<ClusterName>() {
         CompletionKind::Cluster
-    } else if kind == TypeId::of::<ServiceKey>() {
+    } else if kind == TypeId::of::<ServiceKey>() || kind == TypeId::of::<Destination>() {
         CompletionKind::Service
     } else if kind == TypeId::of::<PathBuf>() {
         CompletionKind::Path

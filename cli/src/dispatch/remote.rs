@@ -37,6 +37,10 @@ impl HubCluster {
             !diagnoses,
             "with {FEDERATION_CONTEXT_FLAG} the file would be written in a server's pod: give `-`, and redirect standard output into a file"
         );
+        ensure!(
+            !matches!(command, Command::Check(args) if args.url.ca_file.is_some()),
+            "with {FEDERATION_CONTEXT_FLAG} the request is sent from a server's pod, which cannot read the local --ca-file"
+        );
         let mut backup = None;
         if matches!(command, Command::Backup(_)) {
             // Check the backup's output on this machine: the backup command in the server's pod cannot see whether its

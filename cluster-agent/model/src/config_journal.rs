@@ -42,7 +42,8 @@ struct JournalEntry {
 impl ConfigJournal {
     /// Compares all objects after the agent's start. Without an earlier journal, they do not count as added.
     pub fn resync(&mut self, index: &ClusterIndex, now: Millis) {
-        let routes = index.routing.all().map(|object| IndexedObjectKey::Route(object.meta.key.clone()));
+        let routes = index.routing.all().map(|object| &object.meta.key).chain(index.ingress.routes.keys());
+        let routes = routes.cloned().map(IndexedObjectKey::Route);
         let keys = routes.chain(index.policies.keys().cloned().map(IndexedObjectKey::Policy));
         let current: BTreeMap<_, _> =
             keys.filter_map(|key| Some((key.to_string(), ObjectVersion::of(index, &key)?))).collect();

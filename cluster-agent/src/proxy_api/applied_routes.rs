@@ -1,5 +1,6 @@
 //! Tracks which version of the route tables each proxy has acknowledged, for `sealane wait`.
 
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::routing::RouteTables;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,15 +15,26 @@ pub(crate) struct ProxyRoutes {
     pub(crate) is_unsupported: bool,
     /// The tables behind the last configuration that the proxy acknowledged.
     pub(crate) applied: Option<Arc<RouteTables>>,
+    /// For an ingress, the translation behind that configuration.
+    pub(crate) applied_ingress: Option<Arc<IngressState>>,
     acknowledged: u64,
     /// The tables that the proxy has once it acknowledges a configuration version, oldest first.
-    pending: VecDeque<(u64, Arc<RouteTables>)>,
+    pending: VecDeque<SentRoutes>,
+}
+
+#[derive(Debug, Clone)]
+struct SentRoutes {
+    version: u64,
+    tables: Arc<RouteTables>,
+    ingress: Option<Arc<IngressState>>,
 }
 
 impl ProxyRoutes {
     fn promote(&mut self) {
-        while self.pending.front().is_some_and(|(version, _)| *version <= self.acknowledged) {
-            self.applied = self.pending.pop_front().map(|(_, tables)| tables);
+        while self.pending.front().is_some_and(|sent| sent.version <= self.acknowledged)
+            && let Some(sent) = self.pending.pop_front()
+        {
+            (self.applied, self.applied_ingress) = (Some(sent.tables), sent.ingress);
         }
     }
 }
@@ -37,15 +49,22 @@ impl AppliedRoutes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the configuration `version` holds all that the proxy needs of `tables`.
-    pub(crate) fn sent(&self, proxy: u64, supports_routes: bool, version: u64, tables: &Arc<RouteTables>) {
+    /// Records that the configuration `version` holds all that the proxy needs of `tables` and `ingress`.
+    pub(crate) fn sent(
+        &self,
+        proxy: u64,
+        supports_routes: bool,
+        version: u64,
+        tables: &Arc<RouteTables>,
+        ingress: Option<Arc<IngressState>>,
+    ) {
         let mut all = self.lock();
         let routes = all.entry(proxy).or_default();
         routes.is_unsupported = !supports_routes;
         if routes.pending.len() == MAX_PENDING_VERSIONS {
             routes.pending.pop_back();
         }
-        routes.pending.push_back((version, tables.clone()));
+        routes.pending.push_back(SentRoutes { version, tables: tables.clone(), ingress });
         routes.promote();
     }
 
@@ -74,13 +93,13 @@ mod tests {
         let routes = AppliedRoutes::default();
         let tables: Vec<Arc<RouteTables>> = (0..30).map(|_| Arc::default()).collect();
         let applied = || routes.get(7).applied.and_then(|a| tables.iter().position(|t| Arc::ptr_eq(t, &a)));
-        routes.sent(7, true, 1, &tables[1]);
+        routes.sent(7, true, 1, &tables[1], None);
         assert_eq!(applied(), None);
         routes.acknowledged(7, 1);
         assert_eq!(applied(), Some(1));
-        routes.sent(7, true, 1, &tables[0]);
+        routes.sent(7, true, 1, &tables[0], None);
         assert_eq!(applied(), Some(0), "these tables needed no delta");
-        (2..30).for_each(|version| routes.sent(7, true, version as u64, &tables[version]));
+        (2..30).for_each(|version| routes.sent(7, true, version as u64, &tables[version], None));
         assert_eq!(routes.get(7).pending.len(), MAX_PENDING_VERSIONS);
         routes.acknowledged(7, 28);
         assert_eq!(applied(), Some(8), "never a newer one than the proxy has");

@@ -446,7 +446,7 @@ impl ConfigService {
             } else {
                 drop(permit);
             }
-            self.record_routes(proxy, version, &now);
+            self.record_routes(proxy, version, &now, translation);
             if origins_sync.is_behind() {
                 continue;
             }
@@ -488,10 +488,16 @@ impl ConfigService {
     }
 
     /// Records that a proxy has the routes of `now` once it acknowledges `version`, unless a part is still unsent.
-    fn record_routes(&self, proxy: &ConnectedProxy, version: u64, now: &SharedProxyConfig) {
+    fn record_routes(
+        &self,
+        proxy: &ConnectedProxy,
+        version: u64,
+        now: &SharedProxyConfig,
+        ingress: Option<Arc<IngressState>>,
+    ) {
         if !proxy.subscriber.as_ref().is_some_and(Subscriber::is_behind) {
             let supports_routes = hello::has_feature(&proxy.hello, hello::FEATURE_ROUTES);
-            self.proxies.routes().sent(proxy.id, supports_routes, version, &now.routes);
+            self.proxies.routes().sent(proxy.id, supports_routes, version, &now.routes, ingress);
         }
     }
 

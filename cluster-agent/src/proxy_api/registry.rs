@@ -52,7 +52,8 @@ impl ProxyRegistry {
             let namespace = service.map_or("", |service| service.namespace.as_str());
             let best = all
                 .iter()
-                .filter(|(id, _)| accepts_queries(**id))
+                // An ingress knows only the backends of its routes.
+                .filter(|(id, proxy)| accepts_queries(**id) && proxy.role != "ingress")
                 .min_by_key(|(id, proxy)| (!preferred.contains(id), proxy.distance(namespace)));
             let (id, _) =
                 best.ok_or("no proxy that supports diagnostic queries is connected to this agent")?;

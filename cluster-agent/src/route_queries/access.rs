@@ -4,7 +4,7 @@ use super::error::TrafficQueryError;
 use super::shares::TrafficModel;
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{ClusterIndex, IndexedPolicy};
-use sealane_api::access::{AccessCheck, AccessReport, AccessVerdict, CheckedCaller};
+use sealane_api::access::{AccessCheck, AccessReport, AccessVerdict};
 use sealane_api::agent_routes::AccessQuery;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
@@ -81,6 +81,7 @@ impl AccessChecker<'_> {
         for caller in &query.callers {
             let identity =
                 CallerIdentity::new(&SpiffeId::parse(&caller.spiffe_id)?, &caller.cluster.parse()?);
+            let name = format!("{} in {}", caller.name, caller.cluster);
             let mut verdicts = BTreeMap::<(AccessVerdict, String), u32>::new();
             for group in &groups {
                 let restrictions = group.table.predict(&identity, group.app_port, request.as_ref());
@@ -88,7 +89,7 @@ impl AccessChecker<'_> {
                     restrictions.iter().map(Some).chain(restrictions.is_empty().then_some(None))
                 {
                     *verdicts
-                        .entry(describe(restriction, &group.table, request.as_ref(), caller))
+                        .entry(describe(restriction, &group.table, request.as_ref(), &name))
                         .or_default() += group.pods;
                 }
             }
@@ -178,14 +179,13 @@ fn policy_names(table: &AccessTable) -> String {
     policies.map(|policy| policy.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn describe(
+pub(super) fn describe(
     restriction: Option<&AccessRestriction>,
     table: &AccessTable,
     request: Option<&DescribedRequest>,
-    caller: &CheckedCaller,
+    caller: &str,
 ) -> (AccessVerdict, String) {
     use AccessVerdict::{Allowed, Audited, Conditional, Denied};
-    let caller = format!("{} in {}", caller.name, caller.cluster);
     let what = match request {
         Some(request) => {
             format!("{} {} of {caller}", request.method, String::from_utf8_lossy(request.path()))

@@ -117,7 +117,7 @@ fn notes(model: TrafficModel<'_>, parent: &Target) -> Vec<String> {
 }
 
 /// The faults that the policy injects into the requests of the rule with this name.
-fn fault_notes(policy: Option<&ActivePolicy>, port: u16, rule: Option<&str>) -> Vec<String> {
+pub(super) fn fault_notes(policy: Option<&ActivePolicy>, port: u16, rule: Option<&str>) -> Vec<String> {
     let Some(policy) = policy.filter(|policy| policy.http_ports.contains(&port)) else { return Vec::new() };
     let Some(faults) = policy.spec.faults_for(rule) else { return Vec::new() };
     let delay = faults.delay.iter().map(|delay| (delay.percent, format!("a delay of {}", delay.duration)));
@@ -132,7 +132,7 @@ fn fault_notes(policy: Option<&ActivePolicy>, port: u16, rule: Option<&str>) -> 
 }
 
 /// Also returns the rule, if it takes the request as HTTP.
-fn match_port<'a>(
+pub(super) fn match_port<'a>(
     model: TrafficModel<'_>,
     port: u16,
     routes: &'a PortRoutes,

@@ -1,8 +1,11 @@
 //! Lists the cluster's routes and policies, for `sealane routes` and `sealane policies`.
 
 use crate::config_findings::AccessPolicyStates;
+use crate::ingress_findings::{self, route_findings, service_of};
+use sealane_agent_ingress::output::ParentConditions;
 use sealane_agent_model::desired::{ConditionDraft, shorten};
 use sealane_agent_model::index::{IndexedPolicy, PolicyKey};
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::routing::RouteStatuses;
 use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
 use sealane_api::config_objects::{
@@ -10,13 +13,14 @@ use sealane_api::config_objects::{
 };
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_route::compile::RouteCondition;
 use sealane_route::describe::{describe_access, describe_object};
 use sealane_route::kind::ObjectKind;
-use sealane_route::object::RoutingObject;
+use sealane_route::object::{GatewayParentRef, RoutingObject};
 use sealane_route::redact::ConfigSharing;
 use serde::Serialize;
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use tokio::sync::watch;
 
 /// The byte budgets of one answer. Their sum is below the limit of an answer.
@@ -30,6 +34,8 @@ const MAX_ENTRIES_PER_OBJECT: usize = 64;
 pub struct ListSources {
     /// The routes and TrafficPolicies with their conditions.
     pub routes: watch::Receiver<Option<RouteStatuses>>,
+    /// The Gateways, with their routes.
+    pub ingress: watch::Receiver<Option<Arc<IngressState>>>,
     /// What the conditions of AccessPolicies depend on.
     pub access: PolicyStatusInputs,
     /// Whether rules and settings may leave the cluster.
@@ -47,16 +53,32 @@ impl ListSources {
         let statuses = self.routes.borrow().clone()?;
         let wants_policies = category == ConfigCategory::Policies;
         let mut objects = Vec::new();
-        for object in statuses.tables.objects().all() {
+        let (of_mesh, ingress) = (statuses.tables.objects(), self.ingress.borrow().clone());
+        let only_of_gateways = ingress.iter().flat_map(|state| {
+            let keys = state.translation.routes.keys().filter(|key| of_mesh.get(key).is_none());
+            keys.filter_map(|key| Some(&state.routes.get(key)?.object))
+        });
+        for object in of_mesh.all().chain(only_of_gateways) {
             let key = &object.meta.key;
+            let status = ingress.as_ref().and_then(|state| state.translation.routes.get(key));
+            let gateways = status.map_or(&[][..], |status| &status.parents);
+            let ingresses = Vec::from_iter(gateways.iter().filter_map(|parent| service_of(&parent.gateway)));
             let targets = object.parents.iter().map(|parent| &parent.target).chain(object.backends());
             if (key.kind == ObjectKind::TrafficPolicy) == wants_policies
-                && is_selected(filter, &key.namespace, targets.map(|target| &target.service))
+                && is_selected(
+                    filter,
+                    &key.namespace,
+                    targets.map(|target| &target.service).chain(&ingresses),
+                )
             {
-                objects.push(routing_object(cluster, object, &statuses));
+                objects.push(routing_object(cluster, object, &statuses, gateways));
             }
         }
         let mut findings = statuses.findings();
+        ingress_findings::merge(
+            &mut findings,
+            ingress.iter().flat_map(|state| route_findings(&state.translation)),
+        );
         if wants_policies {
             let states = AccessPolicyStates::of(&mut self.access.clone());
             let index = self.access.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -129,32 +151,64 @@ fn bounded(lines: Vec<String>) -> Vec<String> {
     lines.into_iter().take(MAX_ENTRIES_PER_OBJECT).map(shorten).chain(rest).collect()
 }
 
-fn routing_object(cluster: &ClusterName, object: &RoutingObject, statuses: &RouteStatuses) -> ConfigObject {
+fn routing_object(
+    cluster: &ClusterName,
+    object: &RoutingObject,
+    statuses: &RouteStatuses,
+    gateways: &[ParentConditions],
+) -> ConfigObject {
     let key = &object.meta.key;
     let services: BTreeSet<String> =
         object.parents.iter().map(|parent| parent.target.service.to_string()).collect();
     let mut conditions = Vec::new();
-    for (parent, of_parent) in statuses.conditions(object) {
-        let prefix = if object.parents.len() > 1 { format!("{}: ", parent.target) } else { String::new() };
-        conditions.extend(of_parent.into_iter().map(|condition| ObjectCondition {
+    let mut add = |parent: String, of_parent: &[RouteCondition]| {
+        let prefix =
+            if object.parents.len() + gateways.len() > 1 { format!("{parent}: ") } else { String::new() };
+        conditions.extend(of_parent.iter().map(|condition| ObjectCondition {
             kind: condition.kind.to_owned(),
             status: condition.is_true,
             ok: !condition.is_problem(),
             reason: condition.reason.to_owned(),
             message: shorten(format!("{prefix}{}", condition.message)),
         }));
+    };
+    for (parent, of_parent) in statuses.conditions(object) {
+        add(parent.target.to_string(), &of_parent);
     }
+    for parent in gateways {
+        add(format!("Gateway {}", parent.gateway), &parent.conditions);
+    }
+    let names: BTreeSet<String> = match key.kind {
+        ObjectKind::TrafficPolicy => object
+            .gateway_parents
+            .iter()
+            .map(|target| format!("{}/{}", target.namespace, target.name))
+            .collect(),
+        _ => gateways.iter().map(|parent| parent.gateway.to_string()).collect(),
+    };
+    let described =
+        object.gateway_parents.iter().map(|parent| describe_gateway_parent(parent, &object.hostnames));
     ConfigObject {
         cluster: cluster.to_string(),
         kind: key.kind.as_str().to_owned(),
         namespace: key.namespace.to_string(),
         name: key.name.clone(),
         services: services.into_iter().take(MAX_ENTRIES_PER_OBJECT).collect(),
+        gateways: names.into_iter().collect(),
         federated: object.is_federated(),
-        description: bounded(describe_object(object)),
+        description: bounded(described.chain(describe_object(object)).collect()),
         conditions,
         findings: Vec::new(),
     }
+}
+
+fn describe_gateway_parent(parent: &GatewayParentRef, hostnames: &[String]) -> String {
+    let kind = if parent.is_listener_set { "ListenerSet" } else { "Gateway" };
+    let mut text = format!("applies to {kind} {}/{}", parent.namespace, parent.name);
+    text.extend(parent.section_name.iter().map(|name| format!(" listener {name}")));
+    text.extend(parent.port.map(|port| format!(" port {port}")));
+    text.extend(hostnames.first().map(|_| format!(", for {}", hostnames.join(", "))));
+    text
 }
 
 fn access_policy(
@@ -194,6 +248,7 @@ fn access_policy(
         namespace: key.namespace.to_string(),
         name: key.name.clone(),
         services: services.iter().take(MAX_ENTRIES_PER_OBJECT).map(ToString::to_string).collect(),
+        gateways: Vec::from_iter(policy.target.gateway().map(|name| format!("{}/{name}", key.namespace))),
         federated: false,
         description: bounded(description),
         conditions: conditions.into_iter().map(condition).collect(),

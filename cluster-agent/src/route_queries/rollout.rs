@@ -3,6 +3,8 @@
 use super::{object_key, parse, why_not_applied, why_unresolved};
 use crate::proxy_api::applied_routes::ProxyRoutes;
 use crate::proxy_api::registry::ProxyWithRoutes;
+use sealane_agent_ingress::output::RouteStatus;
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{
     PROTOCOL_CONDITION, ReceivedEffect, ReceivedStatus, RouteTables, traffic_policy_v2_fields,
@@ -16,7 +18,7 @@ use sealane_core::name::{ClusterName, PodKey};
 use sealane_core::time::Revision;
 use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
 use sealane_route::compile::{ParentStatus, RouteCondition};
-use sealane_route::object::{ObjectKey, ParentRef, RoutingObject, TargetKind};
+use sealane_route::object::{GatewayParentRef, ObjectKey, ParentRef, RoutingObject, TargetKind};
 use sealane_trust::sha256;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +49,29 @@ impl ObjectVersion {
     }
 }
 
+/// All that one translation says about a route of Sealane's Gateways.
+#[derive(PartialEq)]
+struct GatewayRouteVersion<'a> {
+    object: &'a Arc<RoutingObject>,
+    status: &'a RouteStatus,
+}
+
+impl<'a> GatewayRouteVersion<'a> {
+    fn of(state: Option<&'a IngressState>, key: &ObjectKey) -> Option<Self> {
+        Some(Self { object: &state?.routes.get(key)?.object, status: state?.translation.routes.get(key)? })
+    }
+
+    fn obstacle(&self, latest: &Arc<RoutingObject>) -> Option<Obstacle> {
+        if self.object != latest {
+            return Some(Obstacle {
+                state: RolloutState::Pending,
+                reason: "its Gateways have an older version".to_owned(),
+            });
+        }
+        worst_condition(self.status.parents.iter().flat_map(|parent| &parent.conditions))
+    }
+}
+
 /// Whether a proxy awaits its first configuration in a pod that is not ready. Such a pod starts with the current routes, so
 /// no rollout waits for it. In a ready pod, the proxy has only reconnected, and may still use older routes.
 pub(super) fn is_starting(
@@ -63,6 +88,7 @@ pub(super) fn is_starting(
 
 pub(super) fn check(
     config: &SharedProxyConfig,
+    ingress: Option<&IngressState>,
     proxies: &[ProxyWithRoutes],
     documents: &[RoutingDocument],
     revision: Option<&str>,
@@ -78,7 +104,10 @@ pub(super) fn check(
         revision: config.revision.to_string(),
         proxies: u32::try_from(proxies.len()).unwrap_or(u32::MAX),
         behind_revision: behind_revision.unwrap_or_default(),
-        objects: documents.iter().map(|d| check_object(config, proxies, d)).collect::<Result<_, _>>()?,
+        objects: documents
+            .iter()
+            .map(|d| check_object(config, ingress, proxies, d))
+            .collect::<Result<_, _>>()?,
     })
 }
 
@@ -99,11 +128,13 @@ fn lagging(
 
 fn check_object(
     config: &SharedProxyConfig,
+    ingress: Option<&IngressState>,
     proxies: &[ProxyWithRoutes],
     document: &RoutingDocument,
 ) -> Result<ObjectRollout, String> {
     let key = object_key(document)?;
     let current = ObjectVersion::of(&config.routes, &key);
+    let at_gateways = GatewayRouteVersion::of(ingress, &key);
     let applied = current.received.iter().filter(|status| status.effect == ReceivedEffect::Applied);
     let received_objects = applied.filter_map(|status| config.routes.received_object(&status.service, &key));
     let v2_field =
@@ -122,12 +153,14 @@ fn check_object(
                 .entry(Arc::as_ptr(tables))
                 .or_insert_with(|| ObjectVersion::of(tables, &key) == current)
         });
-        (!has_it).then(|| "it has not acknowledged the configuration".to_owned())
+        let applied = proxy.routes.applied_ingress.as_deref();
+        let is_behind = applied.is_some() && GatewayRouteVersion::of(applied, &key) != at_gateways;
+        (!has_it || is_behind).then(|| "it has not acknowledged the configuration".to_owned())
     });
-    let wanted =
-        current.own.as_ref().and(document.spec.as_ref()).map(|_| parse(document, config)).transpose()?;
+    let own = current.own.as_ref().or(at_gateways.as_ref().map(|version| version.object));
+    let wanted = own.and(document.spec.as_ref()).map(|_| parse(document, config)).transpose()?;
     let findings = config.routes.findings(&key);
-    let own = current.own.as_ref().map(|object| {
+    let own = own.map(|object| {
         let imports = object.parents.iter().map(|parent| &parent.target).filter(|parent| {
             object.is_federated()
                 && parent.kind == TargetKind::Import
@@ -137,7 +170,9 @@ fn check_object(
             generation: object.meta.generation,
             digest: sha256(object.spec.as_bytes()),
             has_content: wanted.is_none_or(|wanted| has_same_content(object, &wanted)),
-            obstacle: obstacle(object, &current.statuses).or_else(|| shadowed(&findings, None)),
+            obstacle: obstacle(object, &current.statuses)
+                .or_else(|| shadowed(&findings, None))
+                .or_else(|| at_gateways.as_ref()?.obstacle(object)),
             travels_with: imports.map(|parent| parent.service.to_string()).collect(),
         }
     });
@@ -152,7 +187,11 @@ fn check_object(
 /// Compares the parsed objects, because an API server adds defaults to the `spec`.
 fn has_same_content(one: &RoutingObject, other: &RoutingObject) -> bool {
     let parent = |parent: &ParentRef| (parent.target.clone(), parent.port, parent.section_name.clone());
+    let gateway =
+        |parent: &GatewayParentRef| GatewayParentRef { written: serde_json::Value::Null, ..parent.clone() };
     one.content == other.content
+        && one.hostnames == other.hostnames
+        && one.gateway_parents.iter().map(gateway).eq(other.gateway_parents.iter().map(gateway))
         && one.errors().eq(other.errors())
         && one.is_federated() == other.is_federated()
         && one.parents.iter().map(parent).eq(other.parents.iter().map(parent))
@@ -163,6 +202,10 @@ pub(super) fn obstacle(object: &RoutingObject, statuses: &[ParentStatus]) -> Opt
     if let Some(error) = object.errors().next() {
         return Some(Obstacle { state: RolloutState::Rejected, reason: error.to_string() });
     }
+    worst_condition(statuses.iter().flat_map(|status| &status.conditions))
+}
+
+fn worst_condition<'a>(conditions: impl Iterator<Item = &'a RouteCondition>) -> Option<Obstacle> {
     let of = |condition: &RouteCondition| Obstacle {
         state: match TRANSIENT_REASONS.contains(&condition.reason) {
             true => RolloutState::Pending,
@@ -170,10 +213,7 @@ pub(super) fn obstacle(object: &RoutingObject, statuses: &[ParentStatus]) -> Opt
         },
         reason: format!("{}: {}", condition.reason, condition.message),
     };
-    let problems = statuses
-        .iter()
-        .flat_map(|status| &status.conditions)
-        .filter(|c| c.is_problem() && c.kind != PROTOCOL_CONDITION);
+    let problems = conditions.filter(|c| c.is_problem() && c.kind != PROTOCOL_CONDITION);
     problems.map(of).min_by_key(|obstacle| std::cmp::Reverse(obstacle.state))
 }
 

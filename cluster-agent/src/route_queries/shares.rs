@@ -67,14 +67,32 @@ fn percent(fraction: f64) -> f64 {
     if fraction > 0.0 { (fraction * 1000.0).round().max(1.0) / 10.0 } else { 0.0 }
 }
 
-/// What the proxy answers itself because of these filters.
-fn own_response(filters: &Filters<Backend>) -> Option<String> {
-    let failure = filters.error.as_ref().map(|error| format!("fails: {error}"));
-    failure.or_else(|| filters.redirect.as_ref().map(|_| "is redirected".to_owned()))
+/// What the proxy answers itself.
+#[derive(PartialEq)]
+enum OwnResponse {
+    Failure(Option<String>),
+    Redirect,
 }
 
-fn unsent(backend: String, fraction: f64, response: String) -> BackendShare {
-    BackendShare { backend, percent: percent(fraction), response: Some(response), ..BackendShare::default() }
+fn own_response(filters: &Filters<Backend>) -> Option<OwnResponse> {
+    let failure = filters.error.as_ref().map(|error| OwnResponse::Failure(Some(error.to_string())));
+    failure.or_else(|| filters.redirect.as_ref().map(|_| OwnResponse::Redirect))
+}
+
+fn unsent(backend: String, fraction: f64, response: OwnResponse) -> BackendShare {
+    let redirects = response == OwnResponse::Redirect;
+    let response = match response {
+        OwnResponse::Failure(None) => "fails".to_owned(),
+        OwnResponse::Failure(Some(why)) => format!("fails: {why}"),
+        OwnResponse::Redirect => "is redirected".to_owned(),
+    };
+    BackendShare {
+        backend,
+        percent: percent(fraction),
+        response: Some(response),
+        redirects,
+        ..BackendShare::default()
+    }
 }
 
 impl<'a> TrafficModel<'a> {
@@ -130,8 +148,11 @@ impl<'a> TrafficModel<'a> {
 
     /// One share for each of the rule's backends, or a single one if the rule itself answers.
     pub(super) fn of_rule(self, rule: &Rule<Backend>) -> Vec<BackendShare> {
-        let no_weight =
-            || rule.pick_backend(0).is_none().then(|| "fails: no backend has a weight".to_owned());
+        let no_weight = || {
+            rule.pick_backend(0)
+                .is_none()
+                .then(|| OwnResponse::Failure(Some("no backend has a weight".to_owned())))
+        };
         if let Some(response) = own_response(&rule.filters).or_else(no_weight) {
             return vec![unsent("none".to_owned(), 1.0, response)];
         }
@@ -140,7 +161,7 @@ impl<'a> TrafficModel<'a> {
             let (backend, fraction) = (weighted.backend.to_string(), f64::from(weighted.weight) / total);
             match (&weighted.backend, own_response(&weighted.filters)) {
                 (_, Some(response)) => unsent(backend, fraction, response),
-                (Backend::Invalid(_), _) => unsent(backend, fraction, "fails".to_owned()),
+                (Backend::Invalid(_), _) => unsent(backend, fraction, OwnResponse::Failure(None)),
                 (Backend::Import { service, port, cluster }, _) => {
                     BackendShare { backend, ..self.of_import(service, *port, cluster.as_ref(), fraction) }
                 }

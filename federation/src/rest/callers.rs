@@ -3,8 +3,9 @@
 use super::routes::AgentAnswer;
 use crate::summaries::CollectedObservations;
 use sealane_api::access::{AccessCheck, AccessReport, CheckedCaller};
-use sealane_api::agent_routes::{EjectedEndpoints, RouteAnswer};
+use sealane_api::agent_routes::{AccessQuery, EjectedEndpoints, RouteAnswer, RouteQuery};
 use sealane_api::requests::EjectionRow;
+use sealane_api::routes::{BackendShare, BackendTarget};
 use sealane_core::diagnostics::requests::Ejection;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
@@ -25,6 +26,38 @@ pub(super) fn checked_caller(cluster: &Cluster, name: &str) -> Option<CheckedCal
         cluster: cluster.name.to_string(),
         spiffe_id: id.to_string(),
     })
+}
+
+/// One query for each cluster that gets a request.
+pub(super) fn access_queries<'a>(
+    backends: impl Iterator<Item = &'a BackendShare>,
+    method: &str,
+    path: &str,
+    callers: &[CheckedCaller],
+) -> Vec<(ClusterName, RouteQuery)> {
+    let mut targets = BTreeMap::<ClusterName, BTreeSet<&BackendTarget>>::new();
+    for backend in backends {
+        for (cluster, target) in
+            backend.used_clusters().filter_map(|name| name.parse().ok().zip(backend.target.as_ref()))
+        {
+            targets.entry(cluster).or_default().insert(target);
+        }
+    }
+    let query = |target: &BackendTarget| AccessQuery {
+        target: BackendTarget {
+            path: target.path.clone().or_else(|| Some(path.to_owned())),
+            ..target.clone()
+        },
+        method: Some(method.to_owned()),
+        callers: callers.to_vec(),
+    };
+    let queries = targets.into_iter().map(|(cluster, targets)| {
+        (
+            cluster,
+            RouteQuery::Access { queries: targets.into_iter().map(query).collect(), assumed: Vec::new() },
+        )
+    });
+    queries.collect()
 }
 
 /// Joins the agents' answers about access. Denials come first.

@@ -1,7 +1,7 @@
 //! `POST /explain`: which rule takes a request, and why the others do not. The calling cluster's agent answers, because only
 //! it knows that cluster's own routes. The agents of the called clusters then check their AccessPolicies.
 
-use super::callers::{CallerEjections, checked_caller, join_access};
+use super::callers::{CallerEjections, access_queries, checked_caller, join_access};
 use super::cluster::find_cluster;
 use super::routes::{AgentError, ask_each, ask_one, json_body, limited};
 use super::service::{ImporterQuery, key};
@@ -13,12 +13,11 @@ use axum::extract::{Path, Query, State};
 use axum::http::Uri;
 use sealane_api as api;
 use sealane_api::access::CheckedCaller;
-use sealane_api::agent_routes::{AccessQuery, RouteAnswer, RouteQuery};
-use sealane_api::routes::{BackendShare, BackendTarget, ExplainedRequest, MatchedRoutes, RequestExplanation};
+use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
+use sealane_api::routes::{BackendShare, ExplainedRequest, MatchedRoutes, RequestExplanation};
 use sealane_core::diagnostics::requests::flows;
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::ClusterName;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The most callers that are checked if the request names none.
@@ -81,7 +80,8 @@ pub(super) async fn explain_request(
             &mut routes,
         )
     });
-    let access = join_access(ask_each(&serving, access_queries(&routes, &request, &callers)).await);
+    let queries = access_queries(backends(&routes), &request.method, &request.path, &callers);
+    let access = join_access(ask_each(&serving, queries).await);
     routes.notes.extend(access.notes);
     if lacks_targets(&routes) {
         routes.notes.push(format!(
@@ -137,35 +137,4 @@ fn select_callers(
             .push(format!("callers in {names} have routes of their own: see them with --caller-namespace"));
     }
     callers
-}
-
-/// One query for each cluster that gets the request.
-fn access_queries(
-    routes: &MatchedRoutes,
-    request: &ExplainedRequest,
-    callers: &[CheckedCaller],
-) -> Vec<(ClusterName, RouteQuery)> {
-    let mut targets = BTreeMap::<ClusterName, BTreeSet<&BackendTarget>>::new();
-    for backend in backends(routes) {
-        for (cluster, target) in
-            backend.used_clusters().filter_map(|name| name.parse().ok().zip(backend.target.as_ref()))
-        {
-            targets.entry(cluster).or_default().insert(target);
-        }
-    }
-    let query = |target: &BackendTarget| AccessQuery {
-        target: BackendTarget {
-            path: target.path.clone().or_else(|| Some(request.path.clone())),
-            ..target.clone()
-        },
-        method: Some(request.method.clone()),
-        callers: callers.to_vec(),
-    };
-    let queries = targets.into_iter().map(|(cluster, targets)| {
-        (
-            cluster,
-            RouteQuery::Access { queries: targets.into_iter().map(query).collect(), assumed: Vec::new() },
-        )
-    });
-    queries.collect()
 }

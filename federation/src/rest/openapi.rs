@@ -45,6 +45,7 @@ pub(super) struct ConsistentParam {
         super::config_objects::policies,
         explain::explain,
         super::explain_request::explain_request,
+        super::explain_url::explain_url,
         super::rollout::rollout,
         traffic::traffic,
         super::requests::requests,

@@ -1,13 +1,16 @@
 //! `sealane explain` for one request: the rule that takes it, why the others do not, and whether the called pods allow it.
 
+use crate::commands::destination::Destination;
 use crate::commands::shares::{access_table, ejection_line, share_rows};
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
-use sealane_api::routes::{ExplainedRequest, RequestExplanation, RuleVerdict};
+use sealane_api::ingress::UrlRequest;
+use sealane_api::routes::{ExplainedRequest, MatchedPort, RequestExplanation, RuleVerdict};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
-use sealane_core::name::Namespace;
+use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::text::one_line;
+use std::net::IpAddr;
 
 /// The options that describe a request. With any of them, `explain` follows that request instead of listing the endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
@@ -35,6 +38,36 @@ pub struct RequestArgs {
     /// The caller calls its cluster's own Service, not the ServiceImport.
     #[arg(long)]
     local: bool,
+    /// For a URL: the client's address, for the Gateway's AccessPolicies.
+    #[arg(long, value_name = "IP")]
+    client: Option<IpAddr>,
+}
+
+impl RequestArgs {
+    pub(crate) fn check_options(
+        &self,
+        destination: &Destination,
+        from: Option<&ClusterName>,
+    ) -> Result<(), clap::Error> {
+        let of_services = [
+            ("--path", self.path.is_some()),
+            ("--port", self.port.is_some()),
+            ("--caller", self.caller.is_some()),
+            ("--caller-namespace", self.caller_namespace.is_some()),
+            ("--local", self.local),
+        ];
+        destination.check_options(from, &of_services, &[("--client", self.client.is_some())])
+    }
+
+    pub(super) fn for_url(&self, url: &UrlRequest, cluster: Option<&ClusterName>) -> UrlRequest {
+        UrlRequest {
+            method: self.method.as_ref().unwrap_or(&url.method).to_uppercase(),
+            headers: self.header.clone(),
+            client: self.client,
+            cluster: cluster.map(ToString::to_string),
+            ..url.clone()
+        }
+    }
 }
 
 fn parse_header(text: &str) -> Result<(String, String), String> {
@@ -72,23 +105,25 @@ fn text(request: &ExplainedRequest, answer: &RequestExplanation) -> String {
         lines.push("no route applies".to_owned());
     }
     let mut text = lines.into_iter().map(one_line).collect::<Vec<_>>().join("\n");
-    let row = |verdict: &RuleVerdict| {
-        [if verdict.selected { "+" } else { "-" }.to_owned(), verdict.rule.clone(), verdict.reason.clone()]
-    };
     if !access.is_empty() {
         text += &format!("\n\n{}", access_table(access));
     }
-    for port in routes.ports.iter().chain(&routes.unrouted_ports) {
-        text += &format!("\n\nport {}: {}", port.port, one_line(port.outcome.clone()));
-        if !port.rules.is_empty() {
-            text += &format!("\n{}", output::table(["", "rule", "why"], port.rules.iter().map(row)));
-        }
-        if !port.backends.is_empty() {
-            text += &format!(
-                "\n\n{}",
-                output::table(["backend", "share", "clusters"], share_rows(&port.backends))
-            );
-        }
+    text.extend(routes.ports.iter().chain(&routes.unrouted_ports).map(port_text));
+    text
+}
+
+/// The outcome, the rules and the backends, after an empty line.
+pub(super) fn port_text(port: &MatchedPort) -> String {
+    let row = |verdict: &RuleVerdict| {
+        [if verdict.selected { "+" } else { "-" }.to_owned(), verdict.rule.clone(), verdict.reason.clone()]
+    };
+    let mut text = format!("\n\nport {}: {}", port.port, one_line(port.outcome.clone()));
+    if !port.rules.is_empty() {
+        text += &format!("\n{}", output::table(["", "rule", "why"], port.rules.iter().map(row)));
+    }
+    if !port.backends.is_empty() {
+        text +=
+            &format!("\n\n{}", output::table(["backend", "share", "clusters"], share_rows(&port.backends)));
     }
     text
 }

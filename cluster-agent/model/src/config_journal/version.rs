@@ -66,8 +66,9 @@ impl Scope {
 impl ObjectVersion {
     /// The version in the index; `None` if there is no such route or policy.
     pub(super) fn of(index: &ClusterIndex, key: &IndexedObjectKey) -> Option<Self> {
+        let route = |key| index.routing.get(key).or_else(|| Some(&index.ingress.routes.get(key)?.object));
         match key {
-            IndexedObjectKey::Route(key) => index.routing.get(key).map(|object| ObjectVersion {
+            IndexedObjectKey::Route(key) => route(key).map(|object| ObjectVersion {
                 kind: key.kind.as_str().to_owned(),
                 namespace: key.namespace.to_string(),
                 name: key.name.clone(),

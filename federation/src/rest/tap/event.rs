@@ -67,6 +67,8 @@ pub(super) fn to_api(event: pb::TapEvent, to_pod: String) -> TappedRequest {
         encrypted: event.encrypted,
         reason: event.reason,
         audit: event.audit,
+        client: event.client,
+        host: event.host,
         status: Some(event.status).filter(|status| *status != 0),
         outcome: RequestOutcome::from_number(event.outcome, "outcome").ok().map(Outcome::from),
         to_pod,
