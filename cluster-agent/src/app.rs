@@ -7,6 +7,7 @@ mod config_history;
 mod dns_server;
 mod foreign_meshes;
 mod import_addresses;
+mod ingress_sink;
 mod ingress_translation;
 mod injection;
 mod lease_holder;
@@ -387,7 +388,7 @@ impl Agent {
             c.common.clone(),
             stop.clone(),
         ));
-        tasks.spawn(route_status::RouteStatusBuilder::new(c).run(stop.clone()));
+        tasks.spawn(route_status::RouteStatusBuilder::new(c, !self.own.on_kubernetes).run(stop.clone()));
     }
 
     /// Spawns the loops that write the output directory.
@@ -508,6 +509,9 @@ impl Agent {
         parts: SinkParts,
     ) {
         let c = &self.channels;
+        if let Some(ingress) = self.ingress_reconciler(&parts.platform, &parts.leadership, stop) {
+            tasks.spawn(writers.track_future(ingress));
+        }
         match parts.platform {
             AgentPlatform::Files { out, writer, .. } => {
                 c.proxies_reconnected.cancel();

@@ -3,13 +3,14 @@
 mod ingress;
 mod telemetry;
 
+pub use ingress::parse_ingress_namespaces;
 pub use telemetry::{AccessLogMode, TelemetryArgs};
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use sealane_agent_identity::ca::ExternalCaDir;
 use sealane_agent_identity::enroll::ProjectedTokenConfig;
 use sealane_agent_ingress::inputs::IngressNamespaces;
-use sealane_agent_inject::InjectArgs;
+use sealane_agent_inject::{IngressPodArgs, InjectArgs};
 use sealane_agent_k8s::Kubernetes;
 use sealane_agent_model::catalog::{MetadataError, annotation_error, label_error};
 use sealane_agent_model::index::NamespaceSelector;
@@ -180,7 +181,7 @@ pub struct RunArgs {
     pub interest_selector: NamespaceSelector,
     /// Run the Gateways of Sealane's GatewayClass in these namespaces, separated by commas, or in all with `*`. The agent
     /// reads Secrets and creates Deployments there. Only for Kubernetes: Gateways in manifests need no option.
-    #[arg(long, value_name = "NAMESPACES", value_parser = ingress::parse_namespaces)]
+    #[arg(long, value_name = "NAMESPACES", value_parser = parse_ingress_namespaces)]
     pub ingress_namespaces: Option<IngressNamespaces>,
     /// The default traffic policy, for services whose ServiceExport has no annotation sealane.dev/traffic: `local` prefers
     /// this cluster; `spread` balances evenly over all clusters; `zone` prefers the caller's zone.
@@ -218,6 +219,9 @@ pub struct RunArgs {
     /// Sidecar injection options.
     #[command(flatten)]
     pub inject: InjectArgs,
+    /// The options for the pods of Gateways.
+    #[command(flatten)]
+    pub ingress_pods: IngressPodArgs,
 }
 
 /// The values that `sealane cluster add` printed, and the token that authenticates the cluster.
@@ -363,6 +367,10 @@ impl RunArgs {
         }
         if self.out.is_some() {
             return foreign("--out", "imports are written to the API server");
+        }
+        if self.ingress_namespaces.is_some() && self.ingress_pods.image.is_none() {
+            let why = "--ingress-namespaces needs the image for the pods of Gateways";
+            return Err(SourceArgsError::Missing { argument: "--ingress-image", why });
         }
         let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
         Ok(SourceConfig::Kubernetes(Kubernetes {

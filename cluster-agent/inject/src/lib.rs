@@ -12,6 +12,7 @@
 mod dry_run;
 mod identity_header;
 mod inbound;
+mod ingress_pod;
 mod injector;
 mod mesh;
 mod namespaces;
@@ -28,6 +29,7 @@ mod strip;
 mod uid;
 mod webhook_config;
 
+pub use ingress_pod::IngressPodArgs;
 pub use namespaces::follow as follow_namespaces;
 pub use options::ProxyOptions;
 pub use resources::{ResourceAmounts, SidecarResources};

@@ -1,11 +1,12 @@
-//! Finds the namespaces that need the cluster's root certificates: the agents' own, the node proxy's, and those with pods that have or will
-//! have a sidecar.
+//! Finds the namespaces that need the cluster's root certificates: the agents' own, the node proxy's, and those with pods of a
+//! Gateway or with pods that have or will have a sidecar.
 
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_source::SourceSyncState;
 use sealane_core::labels::MeshMode;
 use sealane_core::name::Namespace;
 use sealane_core::node_mode::NODE_PROXY;
+use sealane_ingress::config::NAME_PREFIX;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -23,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn follow(
     (index, sync_state): (Arc<RwLock<ClusterIndex>>, watch::Receiver<SourceSyncState>),
     own: Namespace,
+    is_injecting: bool,
     namespaces: watch::Sender<BTreeSet<Namespace>>,
     stop: CancellationToken,
 ) {
@@ -36,13 +38,21 @@ pub async fn follow(
         if sync_state.borrow().not_synced_reason().is_some() {
             continue;
         }
-        let found = namespaces_needing_roots(&index.read().unwrap_or_else(PoisonError::into_inner), &own);
+        let found = namespaces_needing_roots(
+            &index.read().unwrap_or_else(PoisonError::into_inner),
+            &own,
+            is_injecting,
+        );
         watch_ext::send_if_changed(&namespaces, found);
     }
 }
 
 /// The namespaces that need the roots ConfigMap. Skips terminating namespaces, which accept no new objects.
-fn namespaces_needing_roots(index: &ClusterIndex, own: &Namespace) -> BTreeSet<Namespace> {
+fn namespaces_needing_roots(
+    index: &ClusterIndex,
+    own: &Namespace,
+    is_injecting: bool,
+) -> BTreeSet<Namespace> {
     let enabled = index
         .namespaces
         .iter()
@@ -50,7 +60,11 @@ fn namespaces_needing_roots(index: &ClusterIndex, own: &Namespace) -> BTreeSet<N
     let served = index.pods.iter().filter(|(key, pod)| {
         pod.inbound_port.is_some() && !pod.mesh.node.is_announced() || key.namespace.as_str() == NODE_PROXY
     });
-    let all = enabled.map(|(name, _)| name).chain(served.map(|(key, _)| &key.namespace)).chain([own]);
+    let injected = enabled.map(|(name, _)| name).chain(served.map(|(key, _)| &key.namespace));
+    let ingresses = index.pods.iter().filter(|(_, pod)| {
+        pod.account.as_ref().is_some_and(|account| account.as_str().starts_with(NAME_PREFIX))
+    });
+    let all = injected.filter(|_| is_injecting).chain(ingresses.map(|(key, _)| &key.namespace)).chain([own]);
     let is_active = |name: &&Namespace| index.namespaces.get(*name).is_none_or(|part| !part.terminating);
     all.filter(is_active).cloned().collect()
 }
@@ -70,7 +84,7 @@ mod tests {
         let sender: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
         let mut namespaces = sender.subscribe();
         let read = (Arc::default(), findings.sync_state());
-        tokio::spawn(follow(read, own.clone(), sender, CancellationToken::new()));
+        tokio::spawn(follow(read, own.clone(), true, sender, CancellationToken::new()));
         tokio::time::sleep(POLL_INTERVAL * 3).await;
         assert_eq!(*namespaces.borrow(), BTreeSet::new());
         findings.ready();
@@ -106,6 +120,14 @@ mod tests {
         let expected =
             ["asks", "has", "meshed", "sealane-system"].map(|name| Namespace::parse(name).unwrap());
         let own = Namespace::parse("sealane-system").unwrap();
-        assert_eq!(namespaces_needing_roots(&index, &own), BTreeSet::from(expected));
+        assert_eq!(namespaces_needing_roots(&index, &own, true), BTreeSet::from(expected));
+
+        let ingress = json!({"metadata": {"name": "a", "namespace": "edge"},
+            "spec": {"serviceAccountName": "sealane-ingress-public"}});
+        let reduced = PodInfo::reduce(serde_json::from_value(ingress).unwrap(), &mut FieldErrors::new());
+        let (key, pod) = reduced.unwrap().unwrap();
+        let expected = BTreeSet::from([key.namespace.clone(), own.clone()]);
+        index.pods.insert(key, pod);
+        assert_eq!(namespaces_needing_roots(&index, &own, false), expected);
     }
 }

@@ -23,7 +23,7 @@ pub(super) const IDENTITY_VOLUME: &str = "sealane-identity";
 const IDENTITY_MOUNT: &str = "/var/run/sealane";
 /// The volume for the sidecar's identity and last configuration, so that it can restart while no agent is reachable.
 pub(super) const STATE_VOLUME: &str = "sealane-state";
-const STATE_MOUNT: &str = "/var/lib/sealane";
+pub(super) const STATE_MOUNT: &str = "/var/lib/sealane";
 /// The size limit of the sidecar's in-memory state volume, which counts against the sidecar's memory limit. While a
 /// configuration is written, the volume also holds the previous one.
 const STATE_VOLUME_SIZE_LIMIT: &str = "64Mi";
@@ -121,7 +121,7 @@ pub(super) fn inject(
         changes.extend(inbound.changes());
     }
     changes.extend(prepend(pod, "initContainers", containers(options, capture, settings)));
-    changes.extend(prepend(pod, "volumes", volumes(options.state, settings)));
+    changes.extend(prepend(pod, "volumes", volumes(options.state, &settings.audience)));
     changes
 }
 
@@ -211,17 +211,8 @@ fn rules(
 }
 
 fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSettings) -> Value {
-    let mut args =
-        ["proxy", "--role=sidecar", "--pod=$(POD_NAMESPACE)/$(POD_NAME)"].map(str::to_owned).to_vec();
-    args.push(format!("--agent={}", settings.agent));
-    args.push(format!("--service-account-token-file={IDENTITY_MOUNT}/token"));
-    args.push(format!("--agent-root-file={IDENTITY_MOUNT}/{}", roots_config_map::ROOTS_KEY));
-    let mut mounts = vec![json!({"name": IDENTITY_VOLUME, "mountPath": IDENTITY_MOUNT, "readOnly": true})];
-    if options.state == StateStorage::Volume {
-        // Use a subdirectory of the state volume, so that the sidecar can make it unreadable for other users.
-        args.push(format!("--dir={STATE_MOUNT}/proxy"));
-        mounts.push(json!({"name": STATE_VOLUME, "mountPath": STATE_MOUNT}));
-    }
+    let mut args = proxy_args("sidecar", &settings.agent, options.state);
+    let mut mounts = volume_mounts(options.state);
     args.push(format!("--inbound=[::]:{SIDECAR_INBOUND_PORT}"));
     args.push(format!("--admin=[::]:{SIDECAR_ADMIN_PORT}"));
     if options.meshed {
@@ -242,32 +233,13 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
         args.push(format!("--workload-api={WORKLOAD_API_MOUNT}/socket"));
         mounts.push(json!({"name": volume, "mountPath": WORKLOAD_API_MOUNT}));
     }
-    let mut container = container(PROXY_CONTAINER, &args, options, settings);
-    let own =
-        |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});
-    let http_get = |path: &str| json!({"path": path, "port": SIDECAR_ADMIN_PORT});
-    let more = json!({
-        "restartPolicy": "Always",
-        "env": [own("POD_NAME", "metadata.name"), own("POD_NAMESPACE", "metadata.namespace")],
-        "ports": [
-            {"name": "sealane", "containerPort": SIDECAR_INBOUND_PORT, "protocol": "TCP"},
-            {"name": "sealane-admin", "containerPort": SIDECAR_ADMIN_PORT, "protocol": "TCP"},
-        ],
-        // The startup probe delays the application until the sidecar can serve its connections.
-        "startupProbe": {"httpGet": http_get("/readyz"), "periodSeconds": 1, "failureThreshold": SIDECAR_STARTUP_TIMEOUT_S},
-        "livenessProbe": {"httpGet": http_get("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
-        "securityContext": {
-            "runAsNonRoot": true,
-            "allowPrivilegeEscalation": false,
-            "readOnlyRootFilesystem": true,
-            "capabilities": {"drop": ["ALL"]},
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
-        "volumeMounts": mounts,
-    });
-    if let (Some(container), Value::Object(more)) = (container.as_object_mut(), more) {
-        container.extend(more);
-    }
+    let mut container = with_proxy_fields(container(PROXY_CONTAINER, &args, options, settings));
+    container["restartPolicy"] = json!("Always");
+    container["ports"] = json!([
+        {"name": "sealane", "containerPort": SIDECAR_INBOUND_PORT, "protocol": "TCP"},
+        {"name": "sealane-admin", "containerPort": SIDECAR_ADMIN_PORT, "protocol": "TCP"},
+    ]);
+    container["volumeMounts"] = json!(mounts);
     if let Some(uid) = options.uid.0 {
         container["securityContext"]["runAsUser"] = json!(uid);
         container["securityContext"]["runAsGroup"] = json!(uid);
@@ -275,10 +247,61 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
     container
 }
 
+/// The arguments with which a proxy in a pod finds its agent, its identity and its state.
+pub(super) fn proxy_args(role: &str, agent: &str, state: StateStorage) -> Vec<String> {
+    let mut args = vec![
+        "proxy".to_owned(),
+        format!("--role={role}"),
+        "--pod=$(POD_NAMESPACE)/$(POD_NAME)".to_owned(),
+        format!("--agent={agent}"),
+        format!("--service-account-token-file={IDENTITY_MOUNT}/token"),
+        format!("--agent-root-file={IDENTITY_MOUNT}/{}", roots_config_map::ROOTS_KEY),
+    ];
+    // Use a subdirectory of the state volume, so that the proxy can make it unreadable for other users.
+    args.extend((state == StateStorage::Volume).then(|| format!("--dir={STATE_MOUNT}/proxy")));
+    args
+}
+
+/// The mounts of [`volumes`].
+pub(super) fn volume_mounts(state: StateStorage) -> Vec<Value> {
+    let identity = json!({"name": IDENTITY_VOLUME, "mountPath": IDENTITY_MOUNT, "readOnly": true});
+    let state =
+        (state == StateStorage::Volume).then(|| json!({"name": STATE_VOLUME, "mountPath": STATE_MOUNT}));
+    [identity].into_iter().chain(state).collect()
+}
+
+/// The `httpGet` of a probe on the proxy's admin port.
+pub(super) fn admin_get(path: &str) -> Value {
+    json!({"path": path, "port": SIDECAR_ADMIN_PORT})
+}
+
+/// Adds the environment, the probes and the security context that every proxy container has.
+pub(super) fn with_proxy_fields(mut container: Value) -> Value {
+    let own =
+        |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});
+    let more = json!({
+        "env": [own("POD_NAME", "metadata.name"), own("POD_NAMESPACE", "metadata.namespace")],
+        // The startup probe delays the application until the sidecar can serve its connections.
+        "startupProbe": {"httpGet": admin_get("/readyz"), "periodSeconds": 1, "failureThreshold": SIDECAR_STARTUP_TIMEOUT_S},
+        "livenessProbe": {"httpGet": admin_get("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
+        "securityContext": {
+            "runAsNonRoot": true,
+            "allowPrivilegeEscalation": false,
+            "readOnlyRootFilesystem": true,
+            "capabilities": {"drop": ["ALL"]},
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+    });
+    if let (Some(container), Value::Object(more)) = (container.as_object_mut(), more) {
+        container.extend(more);
+    }
+    container
+}
+
 /// The volume with the token and the agent's roots, and the state volume. The state is in memory, so no key reaches the
 /// node's disk, and it ends with the pod.
-fn volumes(state: StateStorage, settings: &SidecarSettings) -> Vec<Value> {
-    let token = json!({"path": "token", "audience": settings.audience, "expirationSeconds": TOKEN_TTL_S});
+pub(super) fn volumes(state: StateStorage, audience: &str) -> Vec<Value> {
+    let token = json!({"path": "token", "audience": audience, "expirationSeconds": TOKEN_TTL_S});
     let file = json!({"key": roots_config_map::ROOTS_KEY, "path": roots_config_map::ROOTS_KEY});
     let roots = json!({"name": roots_config_map::ROOTS_CONFIG_MAP, "items": [file]});
     let projected = json!({"sources": [{"serviceAccountToken": token}, {"configMap": roots}]});

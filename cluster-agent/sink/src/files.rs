@@ -31,8 +31,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The first line of every managed file. The agent does not touch files without it.
 pub const MANAGED_FILE_HEADER: &str = "# Written by sealane-agent. Changes are lost.\n";
 /// The output directory's subdirectories.
-pub const OUTPUT_FOLDERS: [&str; 5] =
-    ["serviceimports", "endpointslices", "serviceexports", "routes", "services"];
+pub const OUTPUT_FOLDERS: [&str; 6] =
+    ["serviceimports", "endpointslices", "serviceexports", "routes", "gateways", "services"];
 /// The `apiVersion` of ServiceImports and ServiceExports.
 const MCS_API_VERSION: &str = "multicluster.x-k8s.io/v1beta1";
 

@@ -3,6 +3,7 @@
 //! Both take the objects from [`sealane_agent_model::desired`], and differ in how they shape and write them.
 
 pub mod files;
+mod ingress_changes;
 pub mod kubernetes;
 mod outcome;
 pub mod service_cidrs;

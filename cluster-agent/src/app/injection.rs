@@ -5,7 +5,7 @@ use super::tasks::TaskSupervisor;
 use super::{Agent, bind};
 use crate::health::sidecar_audit::SidecarAudit;
 use anyhow::ensure;
-use sealane_agent_inject::InjectionWebhook;
+use sealane_agent_inject::{InjectionWebhook, follow_namespaces};
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_sink::service_cidrs;
@@ -16,8 +16,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 impl Agent {
+    /// The address at which proxies in pods reach the agents, as HOST:PORT.
+    pub(super) fn address_for_pods(&self) -> String {
+        self.args.advertise.clone().unwrap_or_else(|| self.args.listen.to_string())
+    }
+
     /// Starts the injection webhook. Returns the namespaces that need the cluster's root certificates: only the agent's own
-    /// if injection is off.
+    /// if injection and ingress are off.
     pub(super) fn spawn_injection(
         &self,
         tasks: &TaskSupervisor,
@@ -42,18 +47,22 @@ impl Agent {
         let (proxies, summaries) =
             (self.channels.proxies.subscribe(), self.channels.connection_stats.clone());
         tasks.spawn(audit.run(index.clone(), proxies, summaries, stop.clone()));
-        let Some(address) = args.inject_listen else {
+        let is_injecting = args.inject_listen.is_some();
+        if !is_injecting && self.args.ingress_namespaces.is_none() {
             return Ok(watch::Sender::new(BTreeSet::from([own])).subscribe());
-        };
+        }
         // The set of namespaces that need the root certificates is empty until the initial sync.
         let namespaces_tx: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
         let namespaces = namespaces_tx.subscribe();
+        let read = (index.clone(), self.channels.source_status.sync_state());
+        tasks.spawn(follow_namespaces(read, own.clone(), is_injecting, namespaces_tx, stop.clone()));
+        let Some(address) = args.inject_listen else { return Ok(namespaces) };
         let webhook = InjectionWebhook {
             client: client.clone(),
             recorder: platform.event_recorder(),
             index: index.clone(),
-            namespace: own.clone(),
-            agent: self.args.advertise.clone().unwrap_or_else(|| self.args.listen.to_string()),
+            namespace: own,
+            agent: self.address_for_pods(),
             trust_domain: self.own.trust_domain.clone(),
             ranges: ranges.subscribe(),
             ca: self.ca.clone(),
@@ -63,8 +72,6 @@ impl Agent {
             not_ready_reason: self.channels.injection.clone(),
         };
         tasks.spawn(webhook.start(bind("--inject-listen", address)?, args, stop.clone())?);
-        let read = (index.clone(), self.channels.source_status.sync_state());
-        tasks.spawn(sealane_agent_inject::follow_namespaces(read, own, namespaces_tx, stop.clone()));
         Ok(namespaces)
     }
 }

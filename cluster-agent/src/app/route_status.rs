@@ -5,6 +5,7 @@ use crate::config_findings::watch_access_policies;
 use crate::connection_stats::ProxyStatsCollector;
 use crate::ingress_findings::watch_gateways;
 use crate::uplink::CatalogStreamState;
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::{ProxyNames, RouteStatuses, RouteSupport};
 use sealane_agent_model::view::CachedView;
@@ -25,6 +26,9 @@ const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// The inputs and outputs of [`RouteStatusBuilder::run`].
 pub(super) struct RouteStatusBuilder {
     common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    ingress: watch::Receiver<Option<Arc<IngressState>>>,
+    /// Whether the first statuses wait for the Gateways, so that a restart does not delete their status files.
+    awaits_ingress: bool,
     cached_view: watch::Receiver<Arc<CachedView>>,
     catalog_stream: watch::Receiver<CatalogStreamState>,
     proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
@@ -36,9 +40,11 @@ pub(super) struct RouteStatusBuilder {
 }
 
 impl RouteStatusBuilder {
-    pub(super) fn new(channels: &AgentChannels) -> Self {
+    pub(super) fn new(channels: &AgentChannels, awaits_ingress: bool) -> Self {
         RouteStatusBuilder {
             common: channels.common.subscribe(),
+            ingress: channels.ingress.subscribe(),
+            awaits_ingress,
             cached_view: channels.cached_view.subscribe(),
             catalog_stream: channels.catalog_stream.stream(),
             proxies: channels.proxies.subscribe(),
@@ -60,6 +66,7 @@ impl RouteStatusBuilder {
                 }
                 tokio::select! {
                     () = next_change(&mut self.common) => {}
+                    () = next_change(&mut self.ingress) => {}
                     () = next_change(&mut self.cached_view) => {}
                     () = next_change(&mut self.catalog_stream) => {}
                     () = next_change(&mut self.proxies) => {}
@@ -75,15 +82,23 @@ impl RouteStatusBuilder {
 
     fn update(&mut self) {
         let support = Arc::new(self.support());
+        let ingress = self.ingress.borrow_and_update().clone();
         let Some(tables) = self.common.borrow_and_update().as_ref().map(|common| common.routes.clone())
         else {
             return;
         };
-        let is_same = |old: &RouteStatuses| Arc::ptr_eq(&old.tables, &tables) && old.support == support;
+        if self.awaits_ingress && ingress.is_none() {
+            return;
+        }
+        let is_same = |old: &RouteStatuses| {
+            Arc::ptr_eq(&old.tables, &tables)
+                && old.support == support
+                && old.ingress.as_ref().map(Arc::as_ptr) == ingress.as_ref().map(Arc::as_ptr)
+        };
         if self.statuses.borrow().as_ref().is_some_and(is_same) {
             return;
         }
-        let statuses = RouteStatuses { tables, support };
+        let statuses = RouteStatuses { tables, support, ingress };
         self.summaries.set_route_findings(statuses.findings());
         self.problems.route_problems(statuses.problems());
         self.summaries.set_route_coverage(statuses.coverage());

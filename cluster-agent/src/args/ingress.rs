@@ -4,7 +4,11 @@ use sealane_agent_ingress::inputs::IngressNamespaces;
 use sealane_core::name::Namespace;
 use std::str::FromStr;
 
-pub(super) fn parse_namespaces(text: &str) -> Result<IngressNamespaces, <Namespace as FromStr>::Err> {
+/// Parses names that are separated by commas, or `*`.
+///
+/// # Errors
+/// Fails if a name is invalid.
+pub fn parse_ingress_namespaces(text: &str) -> Result<IngressNamespaces, <Namespace as FromStr>::Err> {
     if text == "*" {
         return Ok(IngressNamespaces::All);
     }
@@ -18,7 +22,7 @@ mod tests {
     #[test]
     fn only_a_lone_asterisk_selects_all_namespaces() {
         let listed = IngressNamespaces::Listed(["a", "b"].map(|name| name.parse().unwrap()).into());
-        let parsed = ["*", "b, a", "", "a,", "a,*"].map(|text| parse_namespaces(text).ok());
+        let parsed = ["*", "b, a", "", "a,", "a,*"].map(|text| parse_ingress_namespaces(text).ok());
         assert_eq!(parsed, [Some(IngressNamespaces::All), Some(listed), None, None, None]);
     }
 }

@@ -8,8 +8,11 @@ use super::gateway_policy::target_gateway;
 use super::parent::{ParentRoutes, ReceivedOutcome};
 use super::reason::RouteReason;
 use super::{ReceivedEffect, RouteTables};
-use crate::condition::{Condition, ConditionDraft, shorten};
+use crate::index::StoredStatus;
+use crate::ingress::IngressState;
 use crate::shared_map;
+use crate::status_entries::StatusStamp;
+use sealane_agent_ingress::inputs::CONTROLLER_NAME as INGRESS_CONTROLLER;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
@@ -20,7 +23,6 @@ use sealane_route::compile::{CONTROLLER_NAME, RouteCondition};
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, ParentRef, RoutingObject, Target, TargetKind};
 use sealane_route::table::Routing;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -94,6 +96,8 @@ pub struct RouteStatuses {
     pub tables: Arc<RouteTables>,
     /// The components that cannot apply them.
     pub support: Arc<RouteSupport>,
+    /// The Gateways. While they are unknown, the entries for them stay as they are.
+    pub ingress: Option<Arc<IngressState>>,
 }
 
 impl RouteStatuses {
@@ -115,7 +119,28 @@ impl RouteStatuses {
         for parent in shared_map::changed(&before.tables.parents, &self.tables.parents) {
             changed.extend(new.of_parent(parent).map(|object| object.meta.key.clone()));
         }
+        match (&before.ingress, &self.ingress) {
+            (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
+            (Some(old), Some(new)) => {
+                let differs =
+                    |key: &&ObjectKey| old.translation.routes.get(*key) != new.translation.routes.get(*key);
+                changed.extend(shared_map::changed(&old.routes, &new.routes).cloned());
+                changed.extend(new.routes.keys().filter(differs).cloned());
+            }
+            (old, new) => {
+                changed.extend(old.iter().chain(new).flat_map(|state| state.routes.keys()).cloned())
+            }
+        }
         changed
+    }
+
+    /// The status of an object as the API server has it.
+    #[must_use]
+    pub fn stored_status(&self, key: &ObjectKey) -> Option<&StoredStatus> {
+        self.tables
+            .objects()
+            .stored_status(key)
+            .or_else(|| self.ingress.as_ref()?.routes.get(key)?.stored.as_ref())
     }
 
     /// The conditions of an object for each of its parents.
@@ -162,16 +187,31 @@ impl RouteStatuses {
     /// `before` is the object's current `status`. Other controllers' entries and unchanged transition times come from it.
     #[must_use]
     pub fn status(&self, key: &ObjectKey, before: &Value, now: Millis) -> Option<Value> {
-        let object = self.tables.objects().get(key)?;
-        let generation = i64::try_from(object.meta.generation).ok().filter(|generation| *generation > 0);
-        let stamp = |conditions: Vec<RouteCondition>, before: &Value| -> Vec<Condition> {
-            let before = Vec::<Condition>::deserialize(&before["conditions"]).unwrap_or_default();
-            let stamp = |RouteCondition { kind, is_true, reason, message }| {
-                let status = if is_true { "True" } else { "False" };
-                ConditionDraft::new(kind, status, reason, shorten(message)).stamp(&before, generation, now)
-            };
-            conditions.into_iter().map(stamp).collect()
+        let mesh = self.mesh_status(key, before, now);
+        let Some(ingress) = &self.ingress else { return mesh };
+        if key.kind == ObjectKind::TrafficPolicy || mesh.is_none() && !ingress.routes.contains_key(key) {
+            return mesh;
+        }
+        let translated = ingress.translation.routes.get(key);
+        let generation = translated.map_or(0, |status| status.generation);
+        let parents = translated.into_iter().flat_map(|status| &status.parents);
+        let parents = parents.map(|parent| (&parent.reference, parent.conditions.clone())).collect();
+        let stamp = StatusStamp { controller: INGRESS_CONTROLLER, generation, now };
+        let before = match mesh {
+            Some(mut status) => status["parents"].take(),
+            None => StatusStamp { controller: CONTROLLER_NAME, ..stamp }.entries(
+                "parentRef",
+                Vec::new(),
+                &before["parents"],
+            ),
         };
+        Some(json!({"parents": stamp.entries("parentRef", parents, &before)}))
+    }
+
+    /// [`Self::status`] without a change to the entries for Gateways.
+    fn mesh_status(&self, key: &ObjectKey, before: &Value, now: Millis) -> Option<Value> {
+        let object = self.tables.objects().get(key)?;
+        let stamp = StatusStamp { controller: CONTROLLER_NAME, generation: object.meta.generation, now };
         let mut parents = self.conditions(object);
         if key.kind == ObjectKind::TrafficPolicy {
             let conditions = match (parents.pop(), &object.content) {
@@ -179,27 +219,10 @@ impl RouteStatuses {
                 (None, Err(error)) => vec![RouteReason::UnsupportedValue.rejected(error)],
                 (None, Ok(_)) => Vec::from_iter(self.tables.objects().gateway_policy_condition(object)),
             };
-            return Some(json!({"conditions": stamp(conditions, before)}));
+            return Some(json!({"conditions": stamp.conditions(conditions, before)}));
         }
-        let entry = |(parent, conditions): (&ParentRef, _), before: &Value| {
-            json!({
-                "parentRef": parent.written,
-                "controllerName": CONTROLLER_NAME,
-                "conditions": stamp(conditions, before),
-            })
-        };
-        // Keep the order of the entries, so that two controllers never undo each other's writes.
-        let mut entries = Vec::new();
-        for old in before["parents"].as_array().into_iter().flatten() {
-            if old["controllerName"] != CONTROLLER_NAME {
-                entries.push(old.clone());
-            } else if let Some(at) = parents.iter().position(|(parent, _)| parent.written == old["parentRef"])
-            {
-                entries.push(entry(parents.remove(at), old));
-            }
-        }
-        entries.extend(parents.into_iter().map(|parent| entry(parent, &Value::Null)));
-        Some(json!({"parents": entries}))
+        let parents = parents.into_iter().map(|(parent, conditions)| (&parent.written, conditions)).collect();
+        Some(json!({"parents": stamp.entries("parentRef", parents, &before["parents"])}))
     }
 
     /// The findings about the cluster's own objects, and about those that it received.

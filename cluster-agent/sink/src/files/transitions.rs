@@ -16,7 +16,7 @@ struct StatusDocument {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct WrittenStatus {
     conditions: Vec<Condition>,
-    /// The whole field `status`, for a route or a TrafficPolicy.
+    /// The whole field `status`, for a file in `routes` or `gateways`.
     whole: Value,
 }
 
@@ -32,7 +32,8 @@ impl ConditionHistory {
             return self.forget(path);
         }
         let conditions = Vec::deserialize(&status["conditions"]).unwrap_or_default();
-        let whole = if path.starts_with("routes/") { status } else { Value::Null };
+        let whole =
+            if path.starts_with("routes/") || path.starts_with("gateways/") { status } else { Value::Null };
         self.0.insert(path.to_owned(), WrittenStatus { conditions, whole });
     }
 
@@ -47,7 +48,7 @@ impl ConditionHistory {
         self.0.get(path).map(|status| status.conditions.as_slice()).unwrap_or_default()
     }
 
-    /// The field `status` last written to the file of a route or a TrafficPolicy.
+    /// The field `status` last written to a file in `routes` or `gateways`.
     pub(super) fn status(&self, path: &str) -> &Value {
         self.0.get(path).map_or(&Value::Null, |status| &status.whole)
     }

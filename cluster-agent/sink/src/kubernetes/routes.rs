@@ -1,128 +1,55 @@
 //! Writes the status of routes and TrafficPolicies.
-//!
-//! Invariant: only the leader writes, and only at the resource version that the source last saw. So a write never overwrites
-//! another controller's newer entry.
 
-use super::api::{SinkRequestError, with_write_timeout};
+use super::status_writer::{StatusPatch, StatusSnapshot, run_status_writer};
 use kube::Client;
-use kube::api::{Api, ApiResource, Patch, PatchParams};
+use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::routing::RouteStatuses;
-use sealane_core::labels::MANAGER_NAME;
-use sealane_route::kind::ObjectKind;
 use sealane_route::object::ObjectKey;
-use sealane_runtime::backoff::Backoff;
-use sealane_runtime::watch_ext;
 use sealane_trust::clock;
-use serde_json::json;
 use std::collections::BTreeSet;
-use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-
-/// The range of the delay before failed writes are retried.
-const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How often an idle reconciler checks whether a new leader term has begun.
-const TERM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reconciles the status of routes and TrafficPolicies until stopped.
 pub async fn run_route_status_reconciler(
     client: Client,
-    mut statuses: watch::Receiver<Option<RouteStatuses>>,
-    mut leadership: Leadership,
+    statuses: watch::Receiver<Option<RouteStatuses>>,
+    leadership: Leadership,
     stop: CancellationToken,
 ) {
-    let (mut seen, mut last_term, mut last_error) = (RouteStatuses::default(), None, String::new());
-    let (mut failed, mut retry_at) = (BTreeSet::new(), Instant::now());
-    let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
-    loop {
-        let Some(term) = stop.run_until_cancelled(leadership.wait_for_term()).await else { return };
-        if last_term.replace(term) != Some(term) {
-            seen = RouteStatuses::default();
-        }
-        let now = statuses.borrow_and_update().clone().unwrap_or_default();
-        let mut due = now.changed_since(&seen);
-        seen = now;
-        let is_retry = retry_at <= Instant::now();
-        if is_retry {
-            due.append(&mut failed);
-        }
-        while !stop.is_cancelled()
-            && leadership.may_write()
-            && let Some(key) = due.pop_first()
-        {
-            let Err(error) = write(&client, &seen, &key).await else { continue };
-            if std::mem::replace(&mut last_error, error.to_string()) != last_error {
-                tracing::warn!(object = %key, %error, "cannot write the status of a route or a TrafficPolicy");
-            }
-            failed.insert(key);
-            if error.status().is_none() {
-                // The API server is unreachable, so the other writes would fail too.
-                break;
-            }
-        }
-        failed.append(&mut due);
-        if failed.is_empty() {
-            backoff.reset();
-        } else if is_retry {
-            retry_at = Instant::now() + backoff.next_delay();
-        }
-        let wake = if failed.is_empty() { Instant::now() + TERM_CHECK_INTERVAL } else { retry_at };
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = sleep_until(wake) => {}
-            () = watch_ext::next_change(&mut statuses) => {}
-        }
-    }
+    run_status_writer(client, statuses, leadership, stop).await;
 }
 
-fn resource(kind: ObjectKind, api_version: &str) -> ApiResource {
-    let (group, version) = api_version.split_once('/').unwrap_or_default();
-    let plural = match kind {
-        ObjectKind::TrafficPolicy => "trafficpolicies".to_owned(),
-        route => format!("{}s", route.as_str().to_lowercase()),
-    };
-    ApiResource {
-        group: group.to_owned(),
-        version: version.to_owned(),
-        api_version: api_version.to_owned(),
-        kind: kind.as_str().to_owned(),
-        plural,
-    }
-}
+impl StatusSnapshot for RouteStatuses {
+    type Key = ObjectKey;
 
-/// Writes an object's status, if the object exists and its status differs.
-async fn write(client: &Client, statuses: &RouteStatuses, key: &ObjectKey) -> Result<(), SinkRequestError> {
-    let Some(stored) = statuses.tables.objects().stored_status(key) else { return Ok(()) };
-    let Some(status) = statuses.status(key, &stored.status, clock::now()) else { return Ok(()) };
-    let is_stored =
-        |(field, list): (&String, &serde_json::Value)| stored.status.get(field).unwrap_or(&json!([])) == list;
-    if status.as_object().into_iter().flatten().all(is_stored) {
-        return Ok(());
+    fn changed_since(&self, before: &Self) -> BTreeSet<ObjectKey> {
+        RouteStatuses::changed_since(self, before)
     }
-    let resource = resource(key.kind, &stored.api_version);
-    let api: Api<LenientObject> = Api::namespaced_with(client.clone(), key.namespace.as_str(), &resource);
-    let params = PatchParams { field_manager: Some(MANAGER_NAME.to_owned()), ..PatchParams::default() };
-    let patch =
-        Patch::Merge(json!({"metadata": {"resourceVersion": stored.resource_version}, "status": status}));
-    match with_write_timeout(api.patch_status(&key.name, &params, &patch)).await {
-        // The object changed or was deleted. The source delivers that change, which starts the next write.
-        Err(error) if error.status().is_some_and(|status| matches!(status.code, 404 | 409)) => Ok(()),
-        result => result.map(drop),
+
+    fn patch(&self, key: &ObjectKey) -> Option<StatusPatch<'_>> {
+        let stored = self.stored_status(key)?;
+        Some(StatusPatch {
+            kind: key.kind.as_str(),
+            object: ObjectName { namespace: key.namespace.to_string(), name: key.name.clone() },
+            api_version: &stored.api_version,
+            resource_version: &stored.resource_version,
+            stored: &stored.status,
+            desired: self.status(key, &stored.status, clock::now())?,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kubernetes::status_writer::MAX_RETRY_DELAY;
     use http::{Request, Response};
     use kube::client::Body;
     use sealane_agent_model::index::StoredStatus;
     use sealane_agent_model::routing::testing::route_statuses;
-    use serde_json::Value;
+    use serde_json::{Value, json};
     use std::convert::Infallible;
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::sync::mpsc;

@@ -4,7 +4,7 @@ const CART: &str = "Service shop/cart";
 const IMPORT: &str = "ServiceImport shop/cart";
 
 fn statuses(cluster: &Cluster, support: RouteSupport) -> RouteStatuses {
-    RouteStatuses { tables: cluster.common.routes.clone(), support: Arc::new(support) }
+    RouteStatuses { tables: cluster.common.routes.clone(), support: Arc::new(support), ingress: None }
 }
 
 /// The conditions in an entry, as `TYPE=STATUS REASON`.

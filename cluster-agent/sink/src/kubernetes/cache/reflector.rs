@@ -5,7 +5,8 @@ use super::object::{ObjectKey, ObservedObject, SinkKind, service_of};
 use crate::kubernetes::api::{SinkApiResources, with_write_timeout};
 use crate::kubernetes::invalid_names::MisnamedExport;
 use futures::StreamExt;
-use kube::api::ListParams;
+use futures::stream::BoxStream;
+use kube::api::{Api, ListParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use sealane_agent_k8s::describe_watch_error;
 use sealane_agent_k8s::object::LenientObject;
@@ -48,6 +49,15 @@ impl kube::runtime::utils::Backoff for KubeBackoffAdapter {
     }
 }
 
+/// Lists and watches objects, and retries after errors. The stream never ends.
+pub(crate) fn watch_stream(
+    api: Api<LenientObject>,
+    config: watcher::Config,
+) -> BoxStream<'static, watcher::Result<watcher::Event<LenientObject>>> {
+    let backoff = KubeBackoffAdapter(Backoff::new(WATCH_RETRY_BACKOFF.0, WATCH_RETRY_BACKOFF.1));
+    watcher(api, config.timeout(WATCH_TIMEOUT_S)).backoff(backoff).boxed()
+}
+
 /// An observed object with its key and its service.
 pub(crate) type ObservedEntry = (ObjectKey, ServiceKey, ObservedObject);
 
@@ -81,18 +91,13 @@ pub(crate) async fn watch(
     events: mpsc::Sender<SinkWatchEvent>,
     recovery_delay: Duration,
 ) {
-    let config = watcher::Config::default().timeout(WATCH_TIMEOUT_S);
+    let config = watcher::Config::default();
     let config = match kind {
         SinkKind::Import | SinkKind::Export => config,
         SinkKind::Service => config.labels(&format!("{MANAGED_BY}={MANAGER_NAME}")),
         SinkKind::Slice => config.labels(&format!("{SLICE_MANAGER}={MANAGER_NAME}")),
     };
-    let begin = || {
-        let watcher = watcher(resources.all(kind), config.clone());
-        watcher
-            .backoff(KubeBackoffAdapter(Backoff::new(WATCH_RETRY_BACKOFF.0, WATCH_RETRY_BACKOFF.1)))
-            .boxed()
-    };
+    let begin = || watch_stream(resources.all(kind), config.clone());
     let mut stream = begin();
     let (mut listed, mut misnamed, mut failed) = (Vec::new(), Vec::new(), false);
     loop {

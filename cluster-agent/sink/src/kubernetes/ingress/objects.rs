@@ -1,0 +1,185 @@
+//! The ServiceAccount, the Deployment and the Service of a Gateway. Pure.
+
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Service, ServiceAccount};
+use kube::api::{ApiResource, ObjectMeta};
+use sealane_agent_ingress::inputs::ObjectName;
+use sealane_agent_ingress::output::{Infrastructure, TranslatedGateway};
+use sealane_agent_k8s::ownership::is_applied_by_agent;
+use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, MESH_LABEL};
+use sealane_route::object::GATEWAY_GROUP;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The label that selects a Gateway's objects and pods. Its value is the objects' name.
+pub(super) const INGRESS_LABEL: &str = "sealane.dev/ingress";
+/// The port of the health endpoint, on the pods and on the Service.
+const HEALTH_PORT: u16 = 15_021;
+/// Labels and annotations with these prefixes control Sealane itself, so a Gateway cannot pass them on.
+const RESERVED_PREFIXES: [&str; 2] = ["sealane.dev/", "multicluster.kubernetes.io/"];
+const MAX_LABEL_VALUE_BYTES: usize = 63;
+const DEFAULT_REPLICAS: i64 = 2;
+/// An old pod stays this long after its replacement is ready, so that every node and the load balancer know the new one.
+const MIN_READY_SECONDS: u32 = 5;
+pub(super) const LOAD_BALANCER: &str = "LoadBalancer";
+
+/// The kinds of a Gateway's objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WorkloadKind {
+    ServiceAccount,
+    Deployment,
+    Service,
+}
+
+impl WorkloadKind {
+    pub(super) const ALL: [Self; 3] = [Self::ServiceAccount, Self::Deployment, Self::Service];
+
+    pub(super) fn resource(self) -> ApiResource {
+        match self {
+            Self::ServiceAccount => ApiResource::erase::<ServiceAccount>(&()),
+            Self::Deployment => ApiResource::erase::<Deployment>(&()),
+            Self::Service => ApiResource::erase::<Service>(&()),
+        }
+    }
+}
+
+/// The Gateway that an object's owner reference names.
+pub(super) fn owning_gateway(meta: &ObjectMeta) -> Option<ObjectName> {
+    let owner = meta.owner_references.iter().flatten().find(|owner| owner.kind == "Gateway")?;
+    Some(ObjectName { namespace: meta.namespace.clone()?, name: owner.name.clone() })
+}
+
+/// Whether the agent created an object for a Gateway. Either the label or the owner may be missing, and is then restored.
+pub(super) fn is_owned(meta: &ObjectMeta) -> bool {
+    let has_label = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(INGRESS_LABEL));
+    is_applied_by_agent(meta) && (has_label || owning_gateway(meta).is_some())
+}
+
+/// The part of a Gateway on which its objects depend.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct WorkloadSpec {
+    pub(super) gateway: ObjectName,
+    pub(super) infrastructure: Infrastructure,
+    pub(super) ports: BTreeSet<u16>,
+}
+
+impl WorkloadSpec {
+    pub(super) fn of(name: &ObjectName, gateway: &TranslatedGateway) -> Self {
+        WorkloadSpec {
+            gateway: name.clone(),
+            infrastructure: gateway.infrastructure.clone(),
+            ports: gateway.config.listeners.iter().map(|listener| listener.port).collect(),
+        }
+    }
+
+    /// The body of a server-side apply. `live` is the existing object, or null.
+    pub(super) fn object(&self, kind: WorkloadKind, pod_spec: &Value, live: &Value) -> Value {
+        let (resource, infrastructure) = (kind.resource(), &self.infrastructure);
+        let mut object = json!({"apiVersion": resource.api_version, "kind": resource.kind});
+        let mut annotations = infrastructure.annotations.clone();
+        match kind {
+            WorkloadKind::ServiceAccount => object["automountServiceAccountToken"] = json!(false),
+            WorkloadKind::Deployment => object["spec"] = self.deployment_spec(pod_spec, live),
+            WorkloadKind::Service => {
+                annotations.extend(infrastructure.service_annotations.clone());
+                object["spec"] = self.service_spec();
+            }
+        }
+        object["metadata"] = self.metadata(&annotations);
+        object["metadata"]["name"] = json!(infrastructure.name);
+        object["metadata"]["ownerReferences"] = json!([{
+            "apiVersion": format!("{GATEWAY_GROUP}/v1"),
+            "kind": "Gateway",
+            "name": self.gateway.name,
+            "uid": infrastructure.uid,
+            "controller": true,
+        }]);
+        object
+    }
+
+    fn metadata(&self, annotations: &BTreeMap<String, String>) -> Value {
+        let own = [
+            (INGRESS_LABEL, self.infrastructure.name.as_str()),
+            (MANAGED_BY, MANAGER_NAME),
+            ("app.kubernetes.io/name", "sealane"),
+            ("app.kubernetes.io/component", "ingress"),
+            ("gateway.networking.k8s.io/gateway-name", self.gateway.name.as_str()),
+            ("gateway.networking.k8s.io/gateway-class-name", self.infrastructure.class.as_str()),
+        ];
+        let mut labels = without_reserved(&self.infrastructure.labels);
+        labels.extend(own.into_iter().filter(|(_, value)| value.len() <= MAX_LABEL_VALUE_BYTES));
+        let (mut metadata, annotations) = (json!({"labels": labels}), without_reserved(annotations));
+        if !annotations.is_empty() {
+            metadata["annotations"] = json!(annotations);
+        }
+        metadata
+    }
+
+    fn deployment_spec(&self, pod_spec: &Value, live: &Value) -> Value {
+        let infrastructure = &self.infrastructure;
+        let selector = json!({"matchLabels": {INGRESS_LABEL: infrastructure.name}});
+        let mut metadata = self.metadata(&infrastructure.annotations);
+        metadata["labels"][MESH_LABEL] = json!("disabled");
+        let spread = |key: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector});
+        let mut pod = pod_spec.clone();
+        pod["serviceAccountName"] = json!(infrastructure.name);
+        pod["topologySpreadConstraints"] =
+            json!([spread("kubernetes.io/hostname"), spread("topology.kubernetes.io/zone")]);
+        let container = &mut pod["containers"][0];
+        if let Some(args) = container["args"].as_array_mut() {
+            args.push(json!(format!("--gateway={}", self.gateway.name)));
+            args.push(json!(format!("--health-listen=[::]:{HEALTH_PORT}")));
+            args.extend(requested_cores(infrastructure).map(|cores| json!(format!("--workers={cores}"))));
+        }
+        if let Some(resources) = &infrastructure.resources {
+            container["resources"] = json!(resources);
+        }
+        // Without the parameter, keep the number that an autoscaler or a person has chosen.
+        let replicas = infrastructure.replicas.map(i64::from).or(live["spec"]["replicas"].as_i64());
+        json!({
+            "replicas": replicas.unwrap_or(DEFAULT_REPLICAS),
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}},
+            "minReadySeconds": MIN_READY_SECONDS,
+            "selector": selector,
+            "template": {"metadata": metadata, "spec": pod},
+        })
+    }
+
+    fn service_spec(&self) -> Value {
+        let infrastructure = &self.infrastructure;
+        let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": port, "protocol": "TCP"});
+        // The health port comes first, because some load balancers probe only the first port.
+        let mut ports = vec![port("health", HEALTH_PORT)];
+        ports.extend(self.ports.iter().map(|number| port(&format!("tcp-{number}"), *number)));
+        let service_type = infrastructure.service_type.as_deref().unwrap_or(LOAD_BALANCER);
+        let mut spec =
+            json!({"type": service_type, "selector": {INGRESS_LABEL: infrastructure.name}, "ports": ports});
+        if service_type == LOAD_BALANCER {
+            // `Local` keeps the client's address, on which address lists and the limits for each source depend.
+            spec["externalTrafficPolicy"] = json!("Local");
+            // Never `externalIPs`: they would let a Gateway's owner intercept the cluster's traffic to any address.
+            if let Some(address) = infrastructure.addresses.first() {
+                spec["loadBalancerIP"] = json!(address);
+            }
+        }
+        if let Some(policy) =
+            infrastructure.external_traffic_policy.as_ref().filter(|_| service_type != "ClusterIP")
+        {
+            spec["externalTrafficPolicy"] = json!(policy);
+        }
+        spec
+    }
+}
+
+/// The requested CPU, rounded up to whole cores; `None` unless it exceeds one core, where the proxy's default is enough.
+fn requested_cores(infrastructure: &Infrastructure) -> Option<f64> {
+    let resources = infrastructure.resources.as_ref()?;
+    let cpu = &resources.requests.iter().chain(&resources.limits).find_map(|amounts| amounts.get("cpu"))?.0;
+    let (number, per_core) = cpu.strip_suffix('m').map_or((cpu.as_str(), 1.0), |millis| (millis, 1000.0));
+    Some((number.parse::<f64>().ok()? / per_core).ceil()).filter(|cores| *cores > 1.0)
+}
+
+fn without_reserved(entries: &BTreeMap<String, String>) -> BTreeMap<&str, &str> {
+    let entries = entries.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    entries.filter(|(key, _)| !RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))).collect()
+}
