@@ -288,6 +288,16 @@ injection:
     # -- A sidecar's default resource limits; a pod can override them
     limits: {memory: 256Mi}
 
+ingress:
+  # -- The namespaces in which Gateways of the class `sealane` run, or `["*"]` for all. They must exist. The agent may read
+  # Secrets and create Deployments there. If empty, ingress is off
+  namespaces: []
+  # -- The default parameters of Gateways: `replicas`, `resources`, `service` and `proxy`
+  parameters: {}
+  # -- How long a stopping pod of a Gateway still accepts connections. It must exceed the time in which the load balancer
+  # notices a failed health check
+  lingerSeconds: 10
+
 nodeProxy:
   # -- Whether to install the node proxy, a privileged DaemonSet in the namespace `sealane-node`. It meshes the pods that have the
   # label `sealane.dev/mesh: node`, or whose namespace has it. It needs `injection.enabled`

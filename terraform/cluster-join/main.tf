@@ -1,4 +1,6 @@
 locals {
+  ingress_values = length(var.ingress_namespaces) > 0 ? [yamlencode({ ingress = { namespaces = var.ingress_namespaces } })] : []
+
   namespace = "sealane-system"
 
   image = {
@@ -157,7 +159,7 @@ resource "helm_release" "cluster" {
     }
     rbac      = { coreDNS = { create = var.cloud.dns.multicluster } }
     injection = { enabled = var.sidecars || var.node_proxy }
-  })], var.node_proxy ? [yamlencode({ nodeProxy = { enabled = true } })] : [], var.values)
+  })], var.node_proxy ? [yamlencode({ nodeProxy = { enabled = true } })] : [], local.ingress_values, var.values)
 
   depends_on = [helm_release.admission, helm_release.crds, kubernetes_labels.namespace]
 }

@@ -160,6 +160,12 @@ variable "node_proxy" {
   default     = false
 }
 
+variable "ingress_namespaces" {
+  description = "The namespaces in which Gateways of the class `sealane` run, or only `*` for all. The agent may read Secrets and create Deployments there. The namespaces and the CRDs of Gateway API must exist first."
+  type        = list(string)
+  default     = []
+}
+
 variable "node_local_dns" {
   description = "Whether the nodes run NodeLocal DNSCache, which asks the cluster's DNS server only for the cluster's own names. It then gets a stub domain for `clusterset.local`. Not needed on GKE."
   type        = bool

@@ -1,5 +1,6 @@
 //! Tests of the Helm charts with real Helm: what they render and reject, and that they agree with the code and the docs.
 
+mod ingress;
 mod monitoring;
 mod node_proxy;
 mod released;
@@ -47,7 +48,11 @@ fn all_rendered_objects() -> Result<Vec<(String, Value)>> {
         let name = format!("{} {}", golden.chart, golden.variant.as_deref().unwrap_or("values"));
         all.extend(objects(&golden.render()?)?.into_iter().map(|o| (name.clone(), o)));
     }
-    let release = objects(&render("sealane-cluster", None, &[RELEASE, "injection.enabled=true"])?)?;
+    let release = objects(&render(
+        "sealane-cluster",
+        None,
+        &[RELEASE, "injection.enabled=true", "ingress.namespaces={shop}"],
+    )?)?;
     all.extend(release.into_iter().map(|o| ("sealane-cluster release".to_owned(), o)));
     let web = objects(&render("sealane-federation", None, WEB)?)?;
     all.extend(web.into_iter().map(|o| ("sealane-federation web".to_owned(), o)));
@@ -375,6 +380,7 @@ fn every_rbac_rule_is_in_the_golden_list_with_its_reason() -> Result<()> {
                 "openshift=always",
                 "injection.enabled=true",
                 "nodeProxy.enabled=true",
+                "ingress.namespaces={shop}",
             ][..],
         ),
         ("sealane-federation", &["backup.enabled=true", "backup.destination=s3://safe"]),

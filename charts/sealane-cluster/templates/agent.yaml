@@ -116,6 +116,9 @@ spec:
             {{- if include "sealane.injection" . }}
             {{- include "sealane.injectionArguments" . | nindent 12 }}
             {{- end }}
+            {{- if include "sealane.ingress" . }}
+            {{- include "sealane.ingressArguments" . | nindent 12 }}
+            {{- end }}
             - --log={{ .Values.agent.log }}
             - --log-format={{ .Values.agent.logFormat }}
             {{- range .Values.agent.extraArgs }}

@@ -102,6 +102,16 @@ run "the_node_proxy_turns_the_webhook_on" {
   }
 }
 
+run "ingress_namespaces_reach_the_chart" {
+  variables {
+    ingress_namespaces = ["blog", "shop"]
+  }
+  assert {
+    condition     = yamldecode(helm_release.cluster.values[1]).ingress.namespaces == ["blog", "shop"]
+    error_message = "The chart gets the namespaces of Gateways."
+  }
+}
+
 run "coredns_forwards_to_the_agents" {
   variables {
     cloud = {
