@@ -16,6 +16,7 @@ mod dry_run;
 mod expose;
 #[cfg(test)]
 mod fixtures;
+mod ingress;
 mod lanes;
 mod membership;
 mod options;

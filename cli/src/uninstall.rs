@@ -5,6 +5,7 @@
 //! from a copy. Users' objects (ServiceExports, routes, policies, the join token) stay. The command is idempotent and needs no
 //! working agent. The agents are stopped first, because they would recreate everything.
 
+mod ingress;
 mod kinds;
 mod node_proxy;
 mod ownership;
@@ -85,6 +86,7 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     for (kind, label) in &LABELLED_KINDS {
         cleaner.delete_labelled(kind, label).await?;
     }
+    cleaner.remove_ingress().await?;
     cleaner.remove_conditions().await?;
     cleaner.remove_route_statuses().await?;
     for (kind, name, proof) in &FIXED_NAME_OBJECTS {
@@ -123,6 +125,9 @@ impl Uninstaller {
         println!("nothing was removed; with --yes, the command removes these objects:");
         if let Some(daemon_set) = self.find_node_proxy().await? {
             println!("{:24} {}", kinds::DAEMON_SET.kind, display_name(&daemon_set));
+        }
+        for (kind, object) in self.find_gateway_workloads().await? {
+            println!("{:24} {}", kind.kind, display_name(&object));
         }
         for kind in &kinds::CLUSTER_RBAC_KINDS {
             if let Some(object) = self.find_node_rbac(kind).await? {

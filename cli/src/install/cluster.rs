@@ -9,7 +9,7 @@ use super::options::{Expose, InstallOptions};
 use super::platform::Platform;
 use super::release::ChartRelease;
 use super::steps::{ensure_namespace, step};
-use super::{admission, cidr_overlap, crds, dns_setup, expose, lanes, orphaned_gateways, rollout};
+use super::{admission, cidr_overlap, crds, dns_setup, expose, ingress, lanes, orphaned_gateways, rollout};
 use crate::install::cluster_add::{self, AddArgs, JoinValues};
 use crate::k8s::hub::ServerAccess;
 use crate::k8s::tools::KubectlCluster;
@@ -93,6 +93,7 @@ pub(super) async fn run(
         crds::release_for(&release).install(&json!({})).await
     })
     .await?;
+    ingress::prepare(&cluster, args.ingress_namespaces.as_ref()).await?;
     let orphans = step("install the agent and the gateways", async {
         let orphans = orphaned_gateways::find(&cluster).await?;
         release.install(&values).await.map(|()| orphans)
@@ -289,6 +290,9 @@ fn join_values(added: &JoinValues, args: &AddArgs) -> Value {
     }});
     if args.node_proxy {
         (values["nodeProxy"], values["injection"]) = (json!({"enabled": true}), json!({"enabled": true}));
+    }
+    if let Some(namespaces) = &args.ingress_namespaces {
+        values["ingress"]["namespaces"] = ingress::chart_value(namespaces);
     }
     if let Some(network) = &args.network {
         values["cluster"]["network"] = json!(network.to_string());

@@ -5,6 +5,8 @@ use crate::k8s::hub::{HubCluster, OTHER_VERSION_MESSAGE, ServerAccess};
 use crate::options::pattern;
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
+use sealane_agent::args::parse_ingress_namespaces;
+use sealane_agent_ingress::inputs::IngressNamespaces;
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
@@ -89,6 +91,10 @@ pub struct AddArgs {
     /// sidecars. It stays installed until the chart's value nodeProxy.enabled is false.
     #[arg(long, requires = "kube_context")]
     pub node_proxy: bool,
+    /// Run the Gateways of the class `sealane` in these namespaces, separated by commas, or in all with `*`. The agent may
+    /// then read Secrets and create Deployments there. Missing namespaces are created [default: none, or a member's list].
+    #[arg(long, value_name = "NAMESPACES", requires = "kube_context", value_parser = parse_ingress_namespaces)]
+    pub ingress_namespaces: Option<IngressNamespaces>,
     /// The installation options.
     #[command(flatten)]
     pub common: InstallOptions,

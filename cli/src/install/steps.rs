@@ -10,15 +10,20 @@ pub(super) async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -
     work.await.with_context(|| format!("cannot {what}"))
 }
 
-/// Creates the namespace if it is missing.
+/// Creates Sealane's namespace if it is missing.
 pub(super) async fn ensure_namespace(cluster: &KubectlCluster) -> Result<()> {
-    let namespace = format!("namespace/{NAMESPACE}");
+    ensure_named_namespace(cluster, NAMESPACE).await
+}
+
+/// Creates a namespace if it is missing.
+pub(super) async fn ensure_named_namespace(cluster: &KubectlCluster, name: &str) -> Result<()> {
+    let namespace = format!("namespace/{name}");
     let kubectl_args = ["get", &namespace, "--ignore-not-found", "--output=name"];
     if !cluster.kubectl(&kubectl_args, b"").await?.is_empty() {
         return Ok(());
     }
     let already_exists = |refused: &ProgramFailure| refused.stderr.contains("(AlreadyExists)");
-    match cluster.kubectl(&["create", "namespace", NAMESPACE], b"").await {
+    match cluster.kubectl(&["create", "namespace", name], b"").await {
         // Ignore "already exists": a concurrent command created the namespace first.
         Err(error) if error.downcast_ref().is_some_and(already_exists) => Ok(()),
         made => made.map(drop),

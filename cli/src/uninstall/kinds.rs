@@ -93,6 +93,18 @@ pub(super) const WITH_ROUTE_STATUS: [UninstallKind; 7] = [
     UninstallKind { kind: "ForeignService", plural: "foreignservices", ..ACCESS_POLICY },
 ];
 
+pub(super) const GATEWAY: UninstallKind = route("Gateway", "gateways");
+/// The kinds whose status the agents write only if ingress is on.
+pub(super) const WITH_GATEWAY_STATUS: [UninstallKind; 4] = [
+    route("GatewayClass", "gatewayclasses"),
+    GATEWAY,
+    route("ListenerSet", "listenersets"),
+    route("BackendTLSPolicy", "backendtlspolicies"),
+];
+/// What the agents create for a Gateway beside its Service.
+pub(super) const GATEWAY_WORKLOADS: [UninstallKind; 2] =
+    [v1("apps", "Deployment", "deployments"), v1("", "ServiceAccount", "serviceaccounts")];
+
 /// The objects that `sealane uninstall` finds by name, each with the check that Sealane owns it.
 pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 6] = [
     (CLUSTER_PROPERTY, "clusterset.k8s.io", OwnershipCheck::Written),

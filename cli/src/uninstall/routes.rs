@@ -7,6 +7,7 @@ use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
+use sealane_agent_ingress::inputs::CONTROLLER_NAME as INGRESS_CONTROLLER;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_route::compile::CONTROLLER_NAME;
 use serde_json::{Value, json};
@@ -15,14 +16,22 @@ use serde_json::{Value, json};
 const MAX_ATTEMPTS: usize = 5;
 
 /// The merge patch that removes the agents' part of a status; `None` if it has none.
-fn without_our_entries(status: &Value) -> Option<Value> {
+pub(super) fn without_our_entries(status: &Value) -> Option<Value> {
     // Only Sealane's own kinds have conditions at the top of their status.
     if status.get("conditions").is_some() {
         return Some(json!({"conditions": null}));
     }
-    let all = status["parents"].as_array()?;
-    let others: Vec<&Value> = all.iter().filter(|entry| entry["controllerName"] != CONTROLLER_NAME).collect();
-    (others.len() < all.len()).then(|| json!({"parents": others}))
+    let field = ["parents", "ancestors"].into_iter().find(|field| status.get(field).is_some())?;
+    let all = status[field].as_array()?;
+    let is_foreign = |entry: &&Value| {
+        [CONTROLLER_NAME, INGRESS_CONTROLLER].iter().all(|ours| entry["controllerName"] != *ours)
+    };
+    let others: Vec<&Value> = all.iter().filter(is_foreign).collect();
+    (others.len() < all.len()).then(|| json!({field: others}))
+}
+
+pub(super) fn is_forbidden(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 403)
 }
 
 /// With `rbac.create=false`, the agent's role may lack the rights for routes. Such an agent wrote no status.
@@ -49,7 +58,9 @@ impl Uninstaller {
                     let api = Api::namespaced_with(self.client.clone(), namespace, &resource);
                     let what =
                         || format!("cannot remove the status of {} {}", kind.kind, display_name(object));
-                    remove_status(&api, name).await.with_context(what)?;
+                    remove_status(&api, name, |object| without_our_entries(&object.data["status"]))
+                        .await
+                        .with_context(what)?;
                 }
             }
         }
@@ -57,10 +68,14 @@ impl Uninstaller {
     }
 }
 
-async fn remove_status(api: &Api<LenientObject>, name: &str) -> Result<()> {
+pub(super) async fn remove_status(
+    api: &Api<LenientObject>,
+    name: &str,
+    patch_of: fn(&LenientObject) -> Option<Value>,
+) -> Result<()> {
     for _ in 0..MAX_ATTEMPTS {
         let Some(object) = with_api_timeout(api.get_opt(name)).await?? else { return Ok(()) };
-        let Some(status) = without_our_entries(&object.data["status"]) else { return Ok(()) };
+        let Some(status) = patch_of(&object) else { return Ok(()) };
         let patch =
             json!({"metadata": {"resourceVersion": object.metadata.resource_version}, "status": status});
         match with_api_timeout(api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch))).await? {
@@ -83,6 +98,8 @@ mod tests {
         let patch = |status| without_our_entries(&status);
         assert_eq!(patch(json!({"parents": [ours, foreign]})), Some(json!({"parents": [foreign]})));
         assert_eq!(patch(json!({"parents": [ours]})), Some(json!({"parents": []})));
+        let ingress = json!({"controllerName": INGRESS_CONTROLLER});
+        assert_eq!(patch(json!({"ancestors": [ingress, foreign]})), Some(json!({"ancestors": [foreign]})));
         assert_eq!(patch(json!({"conditions": []})), Some(json!({"conditions": null})));
         assert_eq!([patch(json!({"parents": [foreign]})), patch(Value::Null)], [None, None]);
     }

@@ -1,0 +1,33 @@
+//! Prepares a cluster for `--ingress-namespaces`.
+
+use super::steps::ensure_named_namespace;
+use crate::k8s::tools::KubectlCluster;
+use anyhow::Result;
+use sealane_agent_ingress::inputs::IngressNamespaces;
+use serde_json::{Value, json};
+
+/// The chart's value `ingress.namespaces`.
+pub(super) fn chart_value(namespaces: &IngressNamespaces) -> Value {
+    match namespaces {
+        IngressNamespaces::All => json!(["*"]),
+        IngressNamespaces::Listed(names) => names.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Creates the missing namespaces, in which the chart creates Roles. Warns if the chart cannot create its GatewayClass.
+pub(super) async fn prepare(cluster: &KubectlCluster, namespaces: Option<&IngressNamespaces>) -> Result<()> {
+    let Some(namespaces) = namespaces else { return Ok(()) };
+    if let IngressNamespaces::Listed(names) = namespaces {
+        for name in names {
+            ensure_named_namespace(cluster, name.as_str()).await?;
+        }
+    }
+    let find = ["get", "crd/gatewayclasses.gateway.networking.k8s.io", "--ignore-not-found", "--output=name"];
+    if cluster.kubectl(&find, b"").await?.is_empty() {
+        eprintln!(
+            "warning: the cluster lacks the CRDs of Gateway API, so it gets no GatewayClass. Install them, and run this \
+             command again"
+        );
+    }
+    Ok(())
+}
