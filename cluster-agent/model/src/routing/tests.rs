@@ -2,6 +2,7 @@
 
 mod federated;
 mod findings;
+mod ingress;
 mod local;
 mod protocols;
 mod proxies;

@@ -1069,3 +1069,29 @@ fn routes_with_a_service_as_parent_are_read() {
         assert_eq!(read(api_version, kind, spec), expected, "{api_version} {kind} {spec}");
     }
 }
+
+#[test]
+fn a_private_key_is_in_no_backup_and_in_no_error() {
+    const KEY: &str = "cHJpdmF0ZQo0";
+    let header = "apiVersion: v1\nkind: Secret\nmetadata: {name: tls, namespace: shop}\n";
+    let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for (data, errors) in [
+        ("data: {tls.crt: YQ==, tls.key: KEY}\n", 0),
+        ("data:\n  tls.key: a\n  KEY: b\n  KEY: c\n", 1),
+        ("data:\n  tls.key KEY: [\n", 1),
+    ] {
+        write(directory.path(), "a.yaml", &[SERVICE, &(header.to_owned() + &data.replace("KEY", KEY))]);
+        let files = ManifestDirectory::new(directory.path().to_owned());
+        let mut files = files.with_backups(copies.path().to_owned()).unwrap();
+        files.scan().unwrap();
+        files.backup_job().unwrap()();
+        let (events, backup) =
+            (files.take_events(), fs::read_to_string(copies.path().join("a.yaml")).unwrap());
+        assert!(!format!("{events:?}{backup}").contains(KEY), "{events:?}{backup}");
+        assert!(backup.contains(SERVICE));
+        // After a restart, a damaged Secret does not count as deleted.
+        let (changes, problems) = summarize_events(events);
+        assert_eq!(changes, ["+Service shop/web", "+Secret shop/tls"]);
+        assert_eq!(problems.unwrap().len(), errors);
+    }
+}

@@ -294,6 +294,25 @@ spec:
     }
 
     #[test]
+    fn a_gateway_and_its_routes_are_checked_only_if_its_class_is_ours() {
+        let route = ROUTE.replace("group: '', kind: Service, name: cart", "name: public");
+        let file = route
+            + "  hostnames: [a.test]\n---\napiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {name: public}\n\
+            spec:\n  gatewayClassName: sealane\n  listeners:\n  - {name: web, port: 81, protocol: HTTP, hostname: a.test}\n";
+        assert_eq!(errors(file.clone()), Some(vec![]));
+        for (old, new, expected) in [
+            ("port: 81", "port: web", "21 spec.listeners[0].port"),
+            ("protocol: HTTP", "protocol: UDP", "21 spec.listeners[0]"),
+            ("[a.test]", "[b.test]", "7 spec.parentRefs"),
+            ("port: 80", "port: http", "12 spec.rules[0].backendRefs[0].port"),
+        ] {
+            let file = file.replace(old, new);
+            assert_eq!(errors(file.replace("Name: sealane", "Name: other")), None, "{new}");
+            assert_eq!(errors(file), Some(vec![expected.to_owned()]), "{new}");
+        }
+    }
+
+    #[test]
     fn each_mistake_in_a_route_has_its_line_and_field() {
         assert_eq!(errors(ROUTE), Some(vec![]));
         for (old, new, expected) in [

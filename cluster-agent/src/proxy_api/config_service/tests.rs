@@ -1,11 +1,13 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
 mod authorizers;
+mod ingress;
 mod local_calls;
 mod token_keys;
 
 use super::*;
 use crate::connection_stats::SummarySources;
+use crate::proxy_api::listener::proxy_acceptor;
 use crate::test_wait::until;
 use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
 use sealane_agent_identity::state_dir::{ServingInfo, StateDir};
@@ -41,6 +43,7 @@ struct ConfigServiceFixture {
     address: String,
     ca: Arc<ClusterCa>,
     common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
+    ingress: watch::Sender<Option<Arc<IngressState>>>,
     origins: watch::Sender<WorkloadOrigins>,
     drain: watch::Sender<Option<u32>>,
     index: Arc<RwLock<ClusterIndex>>,
@@ -102,7 +105,8 @@ impl ConfigServiceFixture {
         let common = watch::Sender::new(Some(Arc::new(world.build(&SharedProxyConfig::default()))));
         let (probes_to, probes) = mpsc::channel(PROBE_QUEUE_CAPACITY);
         let stop = CancellationToken::new();
-        let (origins, drain) = (watch::Sender::default(), watch::Sender::default());
+        let (ingress, origins, drain) =
+            (watch::Sender::default(), watch::Sender::default(), watch::Sender::default());
         let index = index_with_cart_pod();
         let (findings, proxies) = (SourceStatusPublisher::default(), ProxyRegistry::default());
         findings.ready();
@@ -117,7 +121,7 @@ impl ConfigServiceFixture {
         };
         let (subscriptions, key_sets) = (SubscriptionRegistry::default(), KeySetChannels::default());
         let config = ConfigService {
-            ingress: watch::channel(None).1,
+            ingress: ingress.subscribe(),
             ingress_versions: watch::Sender::default().subscribe(),
             own: Arc::new(own),
             common: common.subscribe(),
@@ -143,12 +147,7 @@ impl ConfigServiceFixture {
             issued: Default::default(),
         };
         let own_identity = ca.own_identity(Duration::from_secs(600)).unwrap();
-        let acceptor = crate::proxy_api::listener::proxy_acceptor(
-            listener,
-            &ProxyAuthenticator::new(&ca),
-            &own_identity,
-            &stop,
-        );
+        let acceptor = proxy_acceptor(listener, &ProxyAuthenticator::new(&ca), &own_identity, &stop);
         let routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
         tokio::spawn(serve(acceptor, routes));
@@ -157,6 +156,7 @@ impl ConfigServiceFixture {
             address,
             ca,
             common,
+            ingress,
             origins,
             drain,
             index,
@@ -222,6 +222,7 @@ impl ConfigServiceFixture {
             pod_name: pod.to_owned(),
             inbound_address: "127.0.0.1:15008".to_owned(),
             local_subscriptions: self.cached_addresses.clone(),
+            ingress_gateway: "public".to_owned(),
         };
         let (sender, requests) = mpsc::channel(8);
         sender.send(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }).await.unwrap();
@@ -437,6 +438,7 @@ async fn strict_mtls_persists_after_pod_deletion() {
     let mut agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
     let policy = IndexedPolicy {
+        target: Default::default(),
         selector: Default::default(),
         access: None,
         key_sources: Default::default(),

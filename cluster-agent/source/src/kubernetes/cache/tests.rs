@@ -1,4 +1,5 @@
 use super::*;
+use sealane_agent_ingress::inputs::{IngressKind, IngressNamespaces, IngressOptions};
 use sealane_agent_model::index::{IndexedObjectKey, NamespacePart};
 use sealane_core::name::Namespace;
 
@@ -202,4 +203,43 @@ fn endpoint_watch_is_down_until_it_resumes() {
         core.drain_events(),
         [SourceEvent::EndpointWatchDown(false), SourceEvent::Unavailable(UnreadableKinds::new())]
     );
+}
+
+fn gateway_collections() -> Vec<Collection> {
+    let namespaces = IngressNamespaces::Listed(["shop".parse().unwrap()].into());
+    ingress::collections(&IngressOptions { namespaces, own_namespace: "system".parse().ok() })
+}
+
+#[test]
+fn secrets_are_watched_only_in_the_listed_namespaces() {
+    let paths: Vec<_> = gateway_collections().iter().flat_map(Collection::paths).collect();
+    let core: Vec<_> = paths.iter().filter_map(|path| path.strip_prefix("/api/v1/")).collect();
+    assert_eq!(
+        core,
+        ["namespaces/shop/secrets", "namespaces/shop/configmaps", "namespaces/system/configmaps"]
+    );
+}
+
+#[test]
+fn gateways_wait_for_their_lists_and_the_mesh_does_not() {
+    let only_shop = IngressSync::Forbidden(["shop".parse().unwrap()].into());
+    for (kind, event, expected) in [
+        (IngressKind::Secret, ListWatchEvent::ListStarted, IngressSync::Listing),
+        (IngressKind::Secret, ListWatchEvent::Skipped, IngressSync::Listing),
+        (IngressKind::Secret, ListWatchEvent::Forbidden, only_shop),
+        (IngressKind::Gateway, ListWatchEvent::NotServed, IngressSync::Listing),
+        (IngressKind::ListenerSet, ListWatchEvent::NotServed, IngressSync::Complete),
+        (IngressKind::BackendTlsPolicy, ListWatchEvent::Forbidden, IngressSync::Listing),
+    ] {
+        let mut core = KubernetesSourceState::new(gateway_collections());
+        let (late, others): (Vec<_>, Vec<_>) =
+            core.kinds.keys().cloned().partition(|collection| collection.kind == WatchedKind::Ingress(kind));
+        others.into_iter().for_each(|collection| core.on(collection, ListWatchEvent::Listed));
+        let is_reported = matches!(event, ListWatchEvent::Forbidden);
+        core.on(late[0].clone(), event);
+        assert_eq!(core.drain_events().last(), Some(&SourceEvent::Ready));
+        assert_eq!((&core.ingress_sync, !core.failures().is_empty()), (&expected, is_reported), "{kind:?}");
+        core.on(late[0].clone(), ListWatchEvent::Listed);
+        assert_eq!((core.ingress_sync(), core.failures().len()), (IngressSync::Complete, 0));
+    }
 }
