@@ -121,6 +121,17 @@ impl IngressObject {
         }
     }
 
+    /// Why an entry of a Secret or a ConfigMap is invalid.
+    #[must_use]
+    pub fn data_error(&self) -> Option<&SpecError> {
+        match &self.content {
+            Content::Secret(Err(error))
+            | Content::ConfigMap { roots: Some(Err(error)), .. }
+            | Content::ConfigMap { parameters: Some(Err(error)), .. } => Some(error),
+            _ => None,
+        }
+    }
+
     fn is_valid(&self) -> bool {
         self.error().is_none() && !matches!(self.content, Content::Secret(Err(_)))
     }

@@ -5,4 +5,4 @@ mod sent;
 mod state;
 
 pub use sent::SentIngress;
-pub use state::{IngressState, IngressStateBuilder};
+pub use state::{GatewayUnavailable, IngressState, IngressStateBuilder};

@@ -114,7 +114,8 @@ impl SentIngress {
     ) -> BTreeSet<ServiceKey> {
         let versions =
             std::mem::replace(&mut self.endpoint_versions, index.ingress.endpoint_versions.clone());
-        let parents = routes.changed_parents(&std::mem::replace(&mut self.routes, routes.clone()));
+        let parents = routes.changed_parents(&self.routes);
+        self.routes = routes.clone();
         if self.caller.replace(caller.clone()).as_ref() != Some(caller) {
             return services_of(TargetKind::Service, &self.gateway.backends).cloned().collect();
         }

@@ -5,7 +5,7 @@ use crate::index::{ClusterIndex, IndexedRoute, IngressSync, IngressVersions};
 use crate::proxy_config::SharedProxyConfig;
 use crate::shared_map::{self, SharedMap};
 use sealane_agent_ingress::Translator;
-use sealane_agent_ingress::inputs::IngressOptions;
+use sealane_agent_ingress::inputs::{IngressKind, IngressOptions, ObjectName};
 use sealane_agent_ingress::objects::IngressObjects;
 use sealane_agent_ingress::output::Translation;
 use sealane_core::name::Namespace;
@@ -26,6 +26,35 @@ pub struct IngressState {
     pub options: IngressOptions,
     /// The namespaces whose Secrets or ConfigMaps the agent may not list. The translation of their Gateways must not be applied.
     pub forbidden: BTreeSet<Namespace>,
+}
+
+/// Why the proxies of a Gateway must keep the configuration that they have.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GatewayUnavailable {
+    /// Its certificates and parameters are unknown.
+    #[error("the agent may not list the Secrets and ConfigMaps of the namespace {0}: restore its Role there")]
+    Forbidden(Namespace),
+    /// It has been invalid since the agent started, so only its proxies can have its last valid version.
+    #[error("Gateway {0} is invalid: {1}")]
+    Invalid(ObjectName, String),
+}
+
+impl IngressState {
+    /// Why a Gateway's translation must not be sent to its proxies.
+    #[must_use]
+    pub fn unavailable(&self, gateway: &ObjectName) -> Option<GatewayUnavailable> {
+        if let Some(namespace) = self.forbidden.iter().find(|name| name.as_str() == gateway.namespace) {
+            return Some(GatewayUnavailable::Forbidden(namespace.clone()));
+        }
+        if self.translation.gateways.contains_key(gateway) {
+            return None;
+        }
+        let has_invalid_spec = self.objects.get(IngressKind::Gateway, gateway)?.error().is_some();
+        let status = self.translation.statuses.get(&(IngressKind::Gateway, gateway.clone()))?;
+        let mut failed = status.conditions.iter().filter(|condition| !condition.is_true);
+        let cause = failed.find(|condition| has_invalid_spec || condition.reason == "InvalidParameters")?;
+        Some(GatewayUnavailable::Invalid(gateway.clone(), cause.message.clone()))
+    }
 }
 
 /// Builds each next [`IngressState`].

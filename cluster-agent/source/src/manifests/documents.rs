@@ -452,7 +452,11 @@ fn parse_object(
 fn reduce_ingress(text: &str, kind: IngressKind) -> Result<Option<IndexedObject>, FieldError> {
     // Most Secrets and ConfigMaps are an application's. Their content is not the agent's concern.
     let is_data = matches!(kind, IngressKind::Secret | IngressKind::ConfigMap);
-    if is_data && !["tls.crt", "tls.key", "ca.crt", "parameters.yaml"].iter().any(|key| text.contains(key)) {
+    if is_data
+        && !["kubernetes.io/tls", "tls.crt", "tls.key", "ca.crt", "parameters.yaml"]
+            .iter()
+            .any(|key| text.contains(key))
+    {
         return Ok(None);
     }
     let whole = untyped(text).map_err(|error| template_error(text).unwrap_or(error))?;

@@ -5,11 +5,12 @@
 use super::role::namespace_of;
 use super::{ConfigService, ConnectedProxy};
 use prost::Message;
+use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_model::index::IngressVersions;
 use sealane_agent_model::ingress::{IngressState, SentIngress};
 use sealane_agent_model::proxy_config::{ProxyConfigRole, SharedProxyConfig};
 use sealane_agent_model::sent_routes::SentRoutes;
-use sealane_core::name::{Namespace, PodKey};
+use sealane_core::name::PodKey;
 use sealane_proto::agent::v1 as wire;
 use sealane_runtime::watch_ext::next_change;
 use std::sync::{Arc, PoisonError};
@@ -24,7 +25,7 @@ pub(super) struct GatewaySubscriber<'a>(Option<Box<Subscription<'a>>>);
 
 struct Subscription<'a> {
     agent: &'a ConfigService,
-    namespace: Namespace,
+    gateway: ObjectName,
     state: watch::Receiver<Option<Arc<IngressState>>>,
     versions: watch::Receiver<IngressVersions>,
     sent: SentIngress,
@@ -42,9 +43,9 @@ impl<'a> GatewaySubscriber<'a> {
         while state.borrow_and_update().is_none() {
             next_change(&mut state).await;
         }
-        let pod = pod.clone().unwrap_or_else(|| PodKey { namespace: namespace.clone(), name: "".into() });
+        let pod = pod.clone().unwrap_or_else(|| PodKey { namespace, name: "".into() });
         let sent = SentIngress::new(gateway.clone(), pod);
-        Self(Some(Box::new(Subscription { agent, namespace, state, versions, sent })))
+        Self(Some(Box::new(Subscription { agent, gateway: gateway.clone(), state, versions, sent })))
     }
 
     /// The latest translation.
@@ -61,14 +62,12 @@ impl<'a> GatewaySubscriber<'a> {
         items: &mut SentRoutes,
         now: &SharedProxyConfig,
     ) -> Result<Option<wire::IngressDelta>, Refusal> {
-        let Some((Subscription { agent, namespace, sent, .. }, state)) = self.0.as_deref_mut().zip(state)
+        let Some((Subscription { agent, gateway, sent, .. }, state)) = self.0.as_deref_mut().zip(state)
         else {
             return Ok(None);
         };
-        if state.forbidden.contains(&*namespace) {
-            return Err(Refusal::unavailable(format!(
-                "the agent may not list the Secrets and ConfigMaps of the namespace {namespace}: restore its Role there"
-            )));
+        if let Some(reason) = state.unavailable(gateway) {
+            return Err(Refusal::unavailable(reason.to_string()));
         }
         let index = agent.index.read().unwrap_or_else(PoisonError::into_inner);
         let delta = sent.next_delta(&state.translation, &index, &agent.own, &now.routes);

@@ -144,3 +144,20 @@ fn a_route_of_a_gateway_stays_out_of_the_catalog() {
         assert_eq!((cluster.index.ingress.routes.len(), cluster.catalog), (indexed, LocalCatalog::default()));
     }
 }
+
+#[test]
+fn a_restarted_agent_withholds_an_invalid_gateway_but_not_a_deleted_one() {
+    let mut cluster = Cluster::new();
+    let mut stream = Stream::open(&mut cluster);
+    let object =
+        json!({"metadata": metadata("shop/public"), "spec": {"gatewayClassName": "sealane", "listeners": 1}});
+    cluster.put(IndexedObject::of_ingress(IngressKind::Gateway, &object).unwrap());
+    assert_eq!(stream.delta(&cluster), "");
+    let running = stream.state.unwrap();
+    let restarted =
+        IngressStateBuilder::new(running.options.clone()).update(&cluster.index, &cluster.common).unwrap();
+    let [invalid, deleted] =
+        ["public", "gone"].map(|name| ObjectName { namespace: "shop".to_owned(), name: name.to_owned() });
+    assert!(restarted.unavailable(&invalid).is_some());
+    assert_eq!((running.unavailable(&invalid), restarted.unavailable(&deleted)), (None, None));
+}

@@ -84,7 +84,10 @@ impl FileGateways {
     }
 
     fn object_errors(&self, object: &IngressObject) -> Option<FieldErrors> {
-        let invalid = object.error().map(|error| vec![FieldError::new(&error.field, &error.reason)]);
+        let invalid = object
+            .error()
+            .or(object.data_error())
+            .map(|error| vec![FieldError::new(&error.field, &error.reason)]);
         let Some(status) = self.0.statuses.get(&(object.kind, object.name.clone())) else {
             let has_no_class = !matches!(
                 object.kind,
