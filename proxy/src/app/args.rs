@@ -482,6 +482,26 @@ mod tests {
     }
 
     #[test]
+    fn an_ingress_needs_a_gateway_instead_of_an_inbound_address() {
+        let check = |flags: &str| {
+            let args = Args::try_parse_from(format!("proxy --role {flags}").split(' ')).ok()?;
+            Some(args.inapplicable_flag().map_or("", |(flag, _)| flag))
+        };
+        assert_eq!(check("ingress --gateway public --pod shop/a"), Some(""));
+        assert_eq!(check("ingress --gateway public --inbound 127.0.0.1:0"), Some("--inbound"));
+        assert_eq!(check("gateway --gateway public --inbound 127.0.0.1:0"), Some("--gateway"));
+        for invalid in [
+            "ingress",
+            "sidecar",
+            "gateway",
+            "ingress --gateway shop/a",
+            "ingress --gateway a --http-max-streams 50",
+        ] {
+            assert_eq!(check(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
     fn identity_must_match_role() {
         let domain = "east.test".parse().unwrap();
         let workload = SpiffeId::workload(&domain, &"shop".parse().unwrap(), &"cart".parse().unwrap());

@@ -1,5 +1,7 @@
 //! Tests of a proxy against a mock agent: enrollment by token, the config stream, and restarts without a token or an agent.
 
+mod ingress;
+
 use super::*;
 use crate::config::items::ConfigItem;
 use crate::role::tests::wait::{eventually, poll_until_ok};
@@ -42,6 +44,9 @@ struct MockAgent {
     renewed: AtomicUsize,
     items: Mutex<Vec<wire::ProxyItem>>,
     origins: Mutex<Option<wire::Origins>>,
+    ingress: Mutex<Option<wire::IngressDelta>>,
+    /// The latest config stream.
+    replies: Mutex<Option<mpsc::WeakSender<Result<wire::ProxyReply, Status>>>>,
     revision: AtomicU64,
     applied: Mutex<Vec<(u64, String)>>,
     probes: AtomicUsize,
@@ -131,6 +136,7 @@ impl Config for MockAgentService {
         use wire::proxy_reply::Kind;
         self.0.streams.fetch_add(1, Ordering::Relaxed);
         let (sender, replies) = mpsc::channel(4);
+        *self.0.replies.lock().unwrap() = Some(sender.downgrade());
         let mut hello = sealane_proto::hello::hello(None);
         if self.0.accepts_stats.load(Ordering::Relaxed) {
             hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
@@ -146,6 +152,7 @@ impl Config for MockAgentService {
             revision: Some(types::Revision { generation: 1, index: self.0.revision.load(Ordering::Relaxed) }),
             full: true,
             upserts: self.0.items.lock().unwrap().clone(),
+            ingress: self.0.ingress.lock().unwrap().clone(),
             origins: self.0.origins.lock().unwrap().clone(),
             ..Default::default()
         };
@@ -224,6 +231,8 @@ impl AppFixture {
             renewed: AtomicUsize::new(0),
             items: Mutex::new(items(&cluster)),
             origins: Mutex::default(),
+            ingress: Mutex::default(),
+            replies: Mutex::default(),
             revision: AtomicU64::new(9),
             applied: Mutex::default(),
             probes: AtomicUsize::new(0),

@@ -1,0 +1,209 @@
+//! Tests of the listeners of an ingress.
+
+mod fixture;
+
+use super::*;
+use crate::role::tests::wait::settle;
+use crate::role::tests::{assert_round_trip, echo_at_end};
+use fixture::*;
+use rustls::HandshakeKind::{self, Full, Resumed};
+use rustls::version::{TLS12, TLS13};
+use sealane_ingress::config::ListenerProtocol::{self, Tcp, TlsPassthrough, TlsTerminate};
+use sealane_ingress::config::{ClientValidation, Listener};
+use sealane_ingress::settings::IngressSettings;
+use std::io;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+async fn echo_gateway(
+    listeners: Vec<Listener>,
+    certificates: &[&wire::IngressCertificate],
+) -> wire::IngressDelta {
+    let certificates = certificates.iter().copied().cloned().collect();
+    wire::IngressDelta {
+        certificates,
+        ..gateway_delta(listeners, IngressSettings::default(), echo_at_end().await)
+    }
+}
+
+#[tokio::test]
+async fn the_server_name_selects_the_listener_and_its_certificate() {
+    let (port, exact, other) = (closed_address(), certificate("a.shop.test"), certificate("other.test"));
+    let wildcard = certificate_with("*.shop.test", &rcgen::PKCS_RSA_SHA256);
+    let mismatched = wire::IngressCertificate { key: other.key.clone(), ..certificate("bad.shop.test") };
+    let mut listeners =
+        ["*.shop.test", "a.shop.test", "bad.shop.test"].map(|host| listener_at(port, TlsTerminate, host));
+    listeners[0].certificates.insert(0, other.name.clone());
+    let ingress =
+        TestIngress::start(echo_gateway(listeners.into(), &[&exact, &wildcard, &other, &mismatched]).await)
+            .await;
+    for version in [&TLS12, &TLS13] {
+        for (server, name) in [(&exact, "A.shop.test"), (&wildcard, "b.shop.test")] {
+            let client = client(version, server, None);
+            assert_eq!(call(&client, port, name).await, Some(Full), "{version:?} {name}");
+            assert_eq!(call(&client, port, name).await, Some(Resumed), "{version:?} {name}");
+        }
+    }
+    for (server, name, reason) in
+        [(&wildcard, "bad.shop.test", "no_certificate"), (&other, "other.test", "no_listener")]
+    {
+        assert_eq!(call(&client(&TLS13, server, None), port, name).await, None);
+        ingress.expect_refusal(reason).await;
+        assert_eq!(ingress.health(&format!("/healthz?host={name}")).await, 503);
+    }
+    eventually("the bad key is reported", || ingress.report().1.contains("cannot use bad.shop.test")).await;
+}
+
+#[tokio::test]
+async fn a_renewal_keeps_connections_and_a_bad_one_keeps_the_certificate() {
+    let (port, old, new) = (closed_address(), certificate("a.test"), certificate("a.test"));
+    let mut ingress =
+        TestIngress::start(echo_gateway(vec![listener_at(port, TlsTerminate, "a.test")], &[&old]).await)
+            .await;
+    let mut open = connect(&client(&TLS13, &old, None), port, "a.test").await.unwrap();
+    let invalid = wire::IngressCertificate { name: new.name.clone(), ..Default::default() };
+    let client = client(&TLS13, &new, None);
+    for (sent, handshake) in [(new, Full), (invalid, Resumed)] {
+        ingress.change(wire::IngressDelta { certificates: vec![sent], ..Default::default() }).await;
+        assert_eq!(call(&client, port, "a.test").await, Some(handshake));
+    }
+    ingress.change(wire::IngressDelta { deleted_certificates: vec![old.name], ..Default::default() }).await;
+    assert_eq!(call(&client, port, "a.test").await, None);
+    assert_eq!(ingress.health("/healthz").await, 503);
+    echo(&mut open).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_session_ticket_never_replaces_a_client_certificate() {
+    let [server, known, unknown] = ["a.test", "known.test", "unknown.test"].map(certificate);
+    let ports = [(); 4].map(|()| closed_address());
+    let [public, strict, optional, rootless] = ports;
+    let mut listeners = ports.map(|port| listener_at(port, TlsTerminate, "a.test"));
+    let roots = sealane_trust::pem::encode("CERTIFICATE", &known.chain[0]);
+    for (at, roots, is_optional) in [(1, roots.clone(), false), (2, roots, true), (3, String::new(), false)] {
+        listeners[at].client_validation = Some(ClientValidation { roots, is_optional });
+    }
+    let mut ingress = TestIngress::start(echo_gateway(listeners.to_vec(), &[&server]).await).await;
+    for version in [&TLS12, &TLS13] {
+        for (own, verdict) in [(None, None), (Some(&unknown), None), (Some(&known), Some(Full))] {
+            let client = client(version, &server, own);
+            for (port, expected) in [
+                (public, Some(Full)),
+                (strict, verdict),
+                (strict, verdict),
+                (optional, Some(Full)),
+                (rootless, None),
+            ] {
+                assert_eq!(call(&client, port, "a.test").await, expected, "{version:?} {port} of {ports:?}");
+            }
+        }
+    }
+    let anonymous = client(&TLS13, &server, None);
+    assert_eq!(call(&anonymous, public, "a.test").await, Some(Full));
+    listeners[0].client_validation = listeners[1].client_validation.take();
+    ingress.change(echo_gateway(listeners.into(), &[]).await).await;
+    assert_eq!(call(&anonymous, public, "a.test").await, None);
+}
+
+#[tokio::test]
+async fn passthrough_forwards_the_whole_client_hello() {
+    let (outer, inner, server) = (closed_address(), closed_address(), certificate("a.test"));
+    let _backend =
+        TestIngress::start(echo_gateway(vec![listener_at(inner, TlsTerminate, "a.test")], &[&server]).await)
+            .await;
+    let listeners = vec![listener_at(outer, TlsPassthrough, "a.test")];
+    let _ingress = TestIngress::start(gateway_delta(listeners, IngressSettings::default(), inner)).await;
+    assert_eq!(call(&client(&TLS13, &server, None), outer, "a.test").await, Some(Full));
+}
+
+#[tokio::test]
+async fn ports_and_health_follow_the_configuration() {
+    let (first, second) = (closed_address(), closed_address());
+    let occupant = acceptor::bind(second).unwrap();
+    let mut ingress = TestIngress::start(echo_gateway(vec![listener_at(first, Tcp, "")], &[]).await).await;
+    let mut open = TcpStream::connect(first).await.unwrap();
+    assert_round_trip(first).await;
+    ingress.change(echo_gateway(vec![listener_at(second, Tcp, "")], &[]).await).await;
+    eventually("the port is reported", || ingress.report().1.contains(&format!("cannot listen on {second}")))
+        .await;
+    assert!(TcpStream::connect(first).await.is_err());
+    assert_eq!(ingress.health("/healthz").await, 503);
+    echo(&mut open).await.unwrap();
+    drop(occupant);
+    eventually("the port is bound", || ingress.report().1.is_empty()).await;
+    assert_eq!(ingress.health("/healthz?host=a.test").await, 200);
+    ingress.change(endpoints_delta(&[])).await;
+    for (path, status) in
+        [("/healthz", 200), ("/healthz?host=a.test", 503), ("/healthz?host=", 400), ("/metrics", 404)]
+    {
+        assert_eq!(ingress.health(path).await, status, "{path}");
+    }
+    ingress.change(endpoints_delta(&[echo_at_end().await])).await;
+    ingress.drain.leave();
+    assert_eq!((ingress.health("/healthz").await, get(ingress.admin, "/readyz").await.0), (503, 503));
+    assert_round_trip(second).await;
+}
+
+#[tokio::test]
+async fn limits_count_the_address_in_a_proxy_header_only_from_a_trusted_peer() {
+    let (port, app) = (closed_address(), echo_at_end().await);
+    let trusting = |range: &str| {
+        let settings = IngressSettings {
+            trusted_proxies: vec![range.to_owned()],
+            proxy_protocol: true,
+            max_connections: 2,
+            max_connections_per_source: 1,
+            ..IngressSettings::default()
+        };
+        gateway_delta(vec![listener_at(port, Tcp, "")], settings, app)
+    };
+    let from = async |host: u8| {
+        let mut stream = TcpStream::connect(port).await.unwrap();
+        let header = [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c"[..], &[192, 0, 2, host], &[0; 8]].concat();
+        stream.write_all(&header).await.unwrap();
+        settle().await;
+        stream
+    };
+    let mut ingress = TestIngress::start(trusting("127.0.0.0/8")).await;
+    let mut first = from(1).await;
+    assert!(echo(&mut from(1).await).await.is_err());
+    ingress.expect_refusal("too_many_of_source").await;
+    let mut second = from(2).await;
+    assert!(echo(&mut from(3).await).await.is_err());
+    ingress.expect_refusal("too_many_connections").await;
+    echo(&mut first).await.unwrap();
+    echo(&mut second).await.unwrap();
+    ingress.change(trusting("10.0.0.0/8")).await;
+    let _forged = from(4).await;
+    let second = async { echo(&mut TcpStream::connect(port).await?).await };
+    assert!(second.await.is_err(), "both connections count for the peer itself");
+}
+
+#[tokio::test]
+async fn the_handshake_rate_applies_only_to_tls_ports() {
+    let (tls, tcp) = (closed_address(), closed_address());
+    let listeners = vec![listener_at(tls, TlsPassthrough, ""), listener_at(tcp, Tcp, "")];
+    let settings = IngressSettings { max_handshakes_per_second_per_source: 0, ..IngressSettings::default() };
+    let ingress = TestIngress::start(gateway_delta(listeners, settings, echo_at_end().await)).await;
+    let _refused = TcpStream::connect(tls).await;
+    ingress.expect_refusal("source_too_fast").await;
+    assert_round_trip(tcp).await;
+}
+
+#[tokio::test]
+async fn it_restarts_without_the_agent_and_saves_keys_only_in_the_key_directory() {
+    let (port, server) = (closed_address(), certificate("a.test"));
+    let mut ingress =
+        TestIngress::start(echo_gateway(vec![listener_at(port, TlsTerminate, "a.test")], &[&server]).await)
+            .await;
+    ingress.setup.stop.cancel();
+    ingress.restart().await;
+    assert_eq!(get(ingress.admin, "/readyz").await.0, 200);
+    assert_eq!(call(&client(&TLS13, &server, None), port, "a.test").await, Some(Full));
+
+    let [state, keys] = ["state", "keys"].map(|name| ingress.setup.directory.path().join(name));
+    let (welcome, delta) = ConfigStore::with_keys(&keys).load().unwrap();
+    let without_keys = ConfigStore::new(&state);
+    assert!(without_keys.load().is_none());
+    assert!(without_keys.save(&welcome, &delta) && without_keys.load().is_none());
+}
