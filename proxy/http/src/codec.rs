@@ -77,6 +77,11 @@ pub mod fuzz {
         super::check::check_requests(bytes);
     }
 
+    /// Translates an HTTP/2 request, and compares it with what hyper's server reads.
+    pub fn http2_to_http1(bytes: &[u8]) {
+        super::check::translation::check_translation(bytes);
+    }
+
     /// Parses and rewrites a response.
     pub fn http1_response(bytes: &[u8]) {
         super::check::check_response(bytes);

@@ -4,6 +4,7 @@
 
 mod data_frames;
 mod early_ends;
+mod edge;
 mod filters;
 mod grpc_messages;
 mod http1;
@@ -14,10 +15,11 @@ mod isolation;
 mod outcomes;
 mod raw_http2;
 mod repairs;
+mod translation;
 
 use crate::{
-    ConnectFuture, ConnectionPool, Dispatch, EndpointSelector, IdentityHeader, Limits, NoFilters, ProxyError,
-    RequestEvent, UpstreamStream,
+    ConnectFuture, ConnectionPool, Dispatch, EdgeLimits, EndpointSelector, IdentityHeader, Limits, NoFilters,
+    ProxyError, RequestEvent, UpstreamProtocol, UpstreamStream,
 };
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
@@ -55,6 +57,7 @@ impl UpstreamStream for BufReader<DuplexStream> {
 #[derive(Clone)]
 struct TestProxy {
     limits: Limits,
+    protocol: UpstreamProtocol,
     identity: Option<IdentityHeader>,
     /// The error for each request, if the proxy admits none.
     overload: Option<ProxyError>,
@@ -81,6 +84,7 @@ impl TestProxy {
         (
             TestProxy {
                 limits: Limits::DEFAULT,
+                protocol: UpstreamProtocol::AsClient,
                 identity: None,
                 overload: None,
                 pool,
@@ -97,6 +101,31 @@ impl TestProxy {
         let (name, value) = (HeaderName::from_static("x-caller"), value.map(HeaderValue::from_static));
         let (proxy, app) = TestProxy::new();
         (TestProxy { identity: Some(IdentityHeader { name, value }), ..proxy }, app)
+    }
+
+    /// A proxy for public clients, whose application speaks `protocol`.
+    fn edge(protocol: UpstreamProtocol) -> (TestProxy, TestApp) {
+        let edge = Some(EdgeLimits {
+            head_timeout_seconds: 10,
+            body_timeout_seconds: 60,
+            idle_timeout_seconds: 75,
+            max_body_bytes: Some(1 << 20),
+        });
+        let (proxy, app) = TestProxy::new();
+        (TestProxy { limits: Limits { edge, ..Limits::DEFAULT }, protocol, ..proxy }, app)
+    }
+
+    fn connect_edge(&self) -> DuplexStream {
+        self.connect_edge_until(std::future::pending())
+    }
+
+    fn connect_edge_until(&self, shutdown: impl Future<Output = ()> + Send + 'static) -> DuplexStream {
+        let ((client, mut stream), proxy) = (duplex(1024 * KIB), self.clone());
+        tokio::spawn(async move {
+            crate::serve_edge(&mut stream, false, proxy.limits, shutdown, || NoFilters, move || proxy.clone())
+                .await
+        });
+        client
     }
 
     fn connect_http1(&self) -> DuplexStream {
@@ -147,6 +176,10 @@ impl Dispatch for TestProxy {
 
 impl EndpointSelector for TestProxy {
     type Endpoint = ();
+
+    fn upstream_protocol(&self) -> UpstreamProtocol {
+        self.protocol
+    }
 
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
         Ok((Arc::clone(&self.pool), ()))

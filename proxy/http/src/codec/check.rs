@@ -1,6 +1,7 @@
 //! Invariants of the codec, for property tests and the fuzz targets `http1_request` and `http1_response`.
 
 mod hyper_server;
+pub(super) mod translation;
 
 use super::rewrite::{ConnectionHeaders, FramingRepair};
 use super::{BodyScanner, ParseError, RequestHead, ResponseHead, head};

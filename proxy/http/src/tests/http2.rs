@@ -70,6 +70,14 @@ impl Client {
         self.0.clone().send_request(request, false).unwrap()
     }
 
+    pub(super) fn send(
+        &self,
+        request: http::request::Builder,
+        is_end_of_stream: bool,
+    ) -> (ResponseFuture, SendStream<Bytes>) {
+        self.0.clone().send_request(request.body(()).unwrap(), is_end_of_stream).unwrap()
+    }
+
     /// Opens a stream and cancels it. Returns the number of the application's connection that carried it.
     pub(super) async fn cancel_one(&self, app: &mut mpsc::UnboundedReceiver<AppStream>) -> usize {
         let (_response, mut send) = self.post(HeaderMap::new());

@@ -7,6 +7,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use http::request::Parts;
 use http::{Method, Response, StatusCode, Version};
 use hyper::body::{Body, Incoming};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -18,6 +19,10 @@ use super::Request;
 
 /// Reads the first request. Returns `None` if hyper rejects it, or if it is incomplete.
 pub(super) fn read_request(bytes: &[u8]) -> Option<Request> {
+    read_request_with_head(bytes).map(|(request, _)| request)
+}
+
+pub(super) fn read_request_with_head(bytes: &[u8]) -> Option<(Request, Parts)> {
     let received = &Cell::new(None);
     let service = service_fn(|request| {
         Box::pin(async move {
@@ -40,23 +45,24 @@ pub(super) fn read_request(bytes: &[u8]) -> Option<Request> {
     assert!(has_ended, "hyper did not finish the connection");
     let parts = connection.into_parts();
     let end = bytes.len() - parts.io.unread.len() - parts.read_buf.len();
-    received.take().map(|request| Request { end, ..request })
+    received.take().map(|(request, head)| (Request { end, ..request }, head))
 }
 
-async fn collect(request: http::Request<Incoming>) -> Option<Request> {
+async fn collect(request: http::Request<Incoming>) -> Option<(Request, Parts)> {
     let (head, mut body) = request.into_parts();
     let mut payload = Vec::new();
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         payload.extend(frame.ok()?.into_data().unwrap_or_default());
     }
-    Some(Request {
+    let request = Request {
         is_head: head.method == Method::HEAD,
         is_connect: head.method == Method::CONNECT,
         is_idempotent: head.method.is_idempotent(),
         is_http10: head.version == Version::HTTP_10,
         payload,
         end: 0,
-    })
+    };
+    Some((request, head))
 }
 
 /// Yields the input and then EOF. Discards all output.

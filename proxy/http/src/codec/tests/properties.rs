@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
 use super::wire;
+use crate::codec::check::translation::check_translation;
 use crate::codec::check::{check_requests, check_response};
 
 const REQUEST_LINES: &[&str] = &[
@@ -123,7 +124,43 @@ fn unusual_response() -> impl Strategy<Value = Vec<u8>> {
     ))
 }
 
+/// HTTP/2 requests in the format of [`check_translation`].
+fn http2_stream() -> impl Strategy<Value = Vec<u8>> {
+    const STARTS: &[&str] = &["GET~a~/", "POST~a:1~/b?c", "PUT~~//b~Hhost=a", "OPTIONS~a~*", "HEAD~a~?b"];
+    const PARTS: &[&str] = &[
+        "~Hcontent-length=0",
+        "~Hcontent-length=5",
+        "~Hcontent-length=+5",
+        "~Htransfer-encoding=chunked",
+        "~Hconnection=upgrade",
+        "~Hupgrade=h2c",
+        "~Hhost=b",
+        "~Hcookie=a=1",
+        "~Hcookie=",
+        "~Hx= y ",
+        "~Htrailer=x",
+        "~Hexpect=100-continue",
+        "~D",
+        "~Dhello",
+        "~D0||",
+        "~DGET /admin HTTP/1.1||",
+        "~Tx=y",
+        "~Tcontent-length=5",
+    ];
+    mutated(
+        (fragment(STARTS), vec(fragment(PARTS), 0..6))
+            .prop_map(|(start, parts)| [start, parts.concat()].concat()),
+    )
+}
+
 proptest! {
+    #[test]
+    fn hyper_reads_a_translated_stream_as_one_request(inputs in vec(http2_stream(), 16)) {
+        for bytes in inputs {
+            check_translation(&bytes);
+        }
+    }
+
     #[test]
     fn the_codec_and_hyper_accept_valid_requests(
         requests in vec(message(fragment(REQUEST_LINES), fragment(VALID_HEADERS)), 1..4),
@@ -148,6 +185,7 @@ proptest! {
 
 #[test]
 fn the_fuzz_seeds_pass() {
+    assert!(check_translation(include_bytes!("../../../../../tests/fuzz/corpus/http2_to_http1/seed")));
     assert_eq!(check_requests(include_bytes!("../../../../../tests/fuzz/corpus/http1_request/seed")), 3);
     check_response(include_bytes!("../../../../../tests/fuzz/corpus/http1_response/seed"));
 }

@@ -1,0 +1,120 @@
+//! The limits for public clients.
+
+use super::http2::{Client, serve_app};
+use super::translation::read_body;
+use super::*;
+use crate::ProxyErrorKind;
+use http::{HeaderMap, Request, Response};
+use tokio::time::Instant;
+
+const HTTP2_START: &str = "PRI * HTTP/2.0||SM||\0\0\0\x04\0\0\0\0\0";
+const GET: &str = "GET / HTTP/1.1|Host: a||";
+
+#[tokio::test(start_paused = true)]
+async fn slow_large_and_foreign_requests_end_their_connection() {
+    for (request, seconds, status) in [
+        ("", 10, None),
+        (HTTP2_START, 10, None),
+        ("SSH-2.0-OpenSSH|", 0, None),
+        ("GET /a b HTTP/1.1||", 0, Some("400")),
+        ("CONNECT a:1 HTTP/1.1||", 0, Some("403")),
+        ("GET / HTTP/1.1|Ho", 10, Some("408")),
+        ("PUT / HTTP/1.1|Content-Length: 2||a", 60, Some("408")),
+        ("PUT / HTTP/1.1|Content-Length: 1048577||", 0, Some("413")),
+        ("PUT / HTTP/1.1|Transfer-Encoding: chunked||1|a|100000|", 0, Some("413")),
+    ] {
+        let (proxy, _app) = TestProxy::edge(UpstreamProtocol::Http1);
+        let (mut client, began) = (proxy.connect_edge(), Instant::now());
+        send(&mut client, request).await;
+        let reply = read_to_close(&mut client).await;
+        let got = reply.strip_prefix(b"HTTP/1.1 ").map(|rest| str::from_utf8(&rest[..3]).unwrap());
+        assert_eq!((began.elapsed().as_secs(), got), (seconds, status), "{request}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_has_the_same_limits_with_either_backend() {
+    for protocol in [UpstreamProtocol::Http1, UpstreamProtocol::Http2] {
+        let (mut proxy, app) = TestProxy::edge(protocol);
+        proxy.limits.edge.as_mut().unwrap().max_body_bytes = Some(4);
+        let _app = if protocol == UpstreamProtocol::Http2 { Ok(serve_app(app)) } else { Err(app) };
+        let client = Client::new(proxy.connect_edge()).await;
+        for (name, value, data, status) in [
+            ("x", "", "1234", 408),
+            ("x", "", "12345", 413),
+            ("content-length", "5", "1", 413),
+            ("host", "b", "1", 400),
+        ] {
+            let (response, mut body) = client.send(Request::post("https://a/").header(name, value), false);
+            body.send_data(data.into(), false).unwrap();
+            assert_eq!(within(response).await.unwrap().status(), status, "{protocol:?} {name}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_response_frees_its_backend() {
+    let (proxy, mut app) = TestProxy::edge(UpstreamProtocol::Http1);
+    let (mut http1, http2) = (proxy.connect_edge(), Client::new(proxy.connect_edge()).await);
+    send(&mut http1, GET).await;
+    let _unread = http2.send(Request::get("https://a/"), true);
+    for _ in 0..2 {
+        let (mut server, began) = (app.accept().await, Instant::now());
+        send(&mut server, "HTTP/1.1 200 OK||").await;
+        assert!(within(server.write_all(&vec![b'a'; 4096 * KIB])).await.is_err());
+        assert_eq!(began.elapsed().as_secs(), 60);
+    }
+
+    let (proxy, app) = TestProxy::edge(UpstreamProtocol::Http2);
+    let (client, mut app) = (Client::new(proxy.connect_edge()).await, serve_app(app));
+    let (response, _) = client.send(Request::get("https://a/"), true);
+    let mut body = within(app.recv()).await.unwrap().2.send_response(Response::new(()), false).unwrap();
+    body.send_data(vec![b'a'; 1024 * KIB].into(), true).unwrap();
+    let mut response = within(response).await.unwrap();
+    sleep(Duration::from_secs(61)).await;
+    assert!(read_body(response.body_mut()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_closes_when_idle_and_at_shutdown_but_not_during_a_request() {
+    // The response comes after 100 s. This HTTP/2 client ignores GOAWAY, and gets 10 s more.
+    for (is_http2, shutdown, closed) in
+        [(false, 999, 175), (false, 120, 120), (false, 1, 100), (true, 999, 185), (true, 1, 110)]
+    {
+        let (proxy, mut app) = TestProxy::edge(UpstreamProtocol::Http1);
+        let (mut client, began) =
+            (proxy.connect_edge_until(sleep(Duration::from_secs(shutdown))), Instant::now());
+        send(&mut client, if is_http2 { HTTP2_START } else { GET }).await;
+        if is_http2 {
+            client.write_all(b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01a").await.unwrap();
+        }
+        let mut server = app.accept().await;
+        sleep(Duration::from_secs(100)).await;
+        send(&mut server, "HTTP/1.1 200 OK|Content-Length: 4||done").await;
+        assert!(read_to_close(&mut client).await.windows(4).any(|part| part == b"done"));
+        assert_eq!(began.elapsed().as_secs(), closed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_of_the_proxy_and_of_a_called_sidecar_lose_their_details() {
+    let error = ProxyError::new(ProxyErrorKind::Denied, "secret");
+    let (proxy, mut app) = TestProxy::edge(UpstreamProtocol::Http1);
+    let refusing = TestProxy { overload: Some(error.clone()), ..proxy.clone() };
+    let mut clients = [refusing.connect_edge(), proxy.connect_edge()];
+    for client in &mut clients {
+        send(client, GET).await;
+    }
+    send(&mut app.accept().await, &error.to_http1(true)).await;
+    for client in &mut clients {
+        let reply = received(client).await;
+        assert!(reply.contains("error=http_request_denied") && !reply.contains("secret"), "{reply}");
+    }
+
+    let (proxy, app) = TestProxy::edge(UpstreamProtocol::Http2);
+    let (client, mut app) = (Client::new(proxy.connect_edge()).await, serve_app(app));
+    let (response, _body) = client.post(HeaderMap::new());
+    within(app.recv()).await.unwrap().2.send_response(error.to_http2(true), true).unwrap();
+    let headers = format!("{:?}", within(response).await.unwrap().headers());
+    assert!(headers.contains("grpc-status") && !headers.contains("secret"), "{headers}");
+}
