@@ -67,6 +67,26 @@ impl Translator {
     }
 }
 
+impl IngressObjects {
+    /// The Gateways that ask for Sealane, whether they are accepted or not.
+    pub fn own_gateways(&self) -> impl Iterator<Item = &ObjectName> {
+        let is_ours = move |class: &str| {
+            let object = self.get(
+                IngressKind::GatewayClass,
+                &ObjectName { namespace: String::new(), name: class.to_owned() },
+            );
+            object.map_or(class == DEFAULT_CLASS, |object| {
+                matches!(object.content, Content::Class { is_ours: true, .. })
+            })
+        };
+        self.of_kind(IngressKind::Gateway)
+            .filter(
+                move |gateway| matches!(&gateway.content, Content::Gateway { class, .. } if is_ours(class)),
+            )
+            .map(|gateway| &gateway.name)
+    }
+}
+
 /// `None` if the class is not Sealane's.
 fn class_defaults<'a>(resolver: Resolver<'a>, class: &str) -> Option<ClassDefaults<'a>> {
     let name = ObjectName { namespace: String::new(), name: class.to_owned() };

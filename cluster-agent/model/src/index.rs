@@ -394,6 +394,9 @@ impl ClusterIndex {
             IndexChange::Remove(key) => self.remove(&key),
         };
         self.index_port_mappings(&key, LinkChange::Add);
+        if matches!(key, IndexedObjectKey::Ingress(IngressKind::Gateway | IngressKind::GatewayClass, _)) {
+            self.routing.set_gateways(self.ingress.objects.own_gateways());
+        }
         let is_changed_service = matches!(key, IndexedObjectKey::Service(_)) && !affected.is_empty();
         if is_changed_service || affected.namespaces || matches!(key, IndexedObjectKey::Grant(_)) {
             self.ingress.invalidate();

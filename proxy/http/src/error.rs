@@ -136,7 +136,6 @@ struct Attribution {
     object: String,
     request: String,
     is_relayed: bool,
-    is_concealed: bool,
     denial: Option<DenialCause>,
     authorizer: Option<Arc<Authorizer>>,
 }
@@ -194,20 +193,6 @@ impl ProxyError {
         self.attribution.as_ref()?.authorizer.as_deref()
     }
 
-    /// Keeps the details out of the response, for a client outside the mesh. Reports and logs still have them.
-    #[must_use]
-    pub fn concealed(mut self) -> Self {
-        self.attribution.get_or_insert_default().is_concealed = true;
-        self
-    }
-
-    fn details_for_client(&self) -> &str {
-        match self.attribution.as_ref().is_some_and(|attribution| attribution.is_concealed) {
-            true => self.kind.codes().0.canonical_reason().unwrap_or_default(),
-            false => &self.details,
-        }
-    }
-
     pub(crate) fn relayed(mut self) -> Self {
         self.attribution.get_or_insert_default().is_relayed = true;
         self
@@ -250,7 +235,7 @@ impl ProxyError {
         self.kind
     }
 
-    /// The cause, which the client reads too unless the error is concealed.
+    /// The cause, as a client in the mesh reads it.
     #[must_use]
     pub fn details(&self) -> &str {
         &self.details
@@ -301,7 +286,7 @@ impl ProxyError {
     }
 
     pub(crate) fn proxy_status(&self) -> String {
-        format!("sealane; error={}; details=\"{}\"", self.kind.codes().1, self.details_for_client())
+        format!("sealane; error={}; details=\"{}\"", self.kind.codes().1, self.details)
     }
 
     /// The whole HTTP/1 response. It announces that the connection closes.
@@ -312,7 +297,7 @@ impl ProxyError {
 
     /// The HTTP/1 head, which ends with the header lines `more`, and the body.
     pub(crate) fn to_http1_parts(&self, more: &str) -> (String, String) {
-        let (status, body) = (self.kind.codes().0, format!("{}\n", self.details_for_client()));
+        let (status, body) = (self.kind.codes().0, format!("{}\n", self.details));
         let (cause, length) = (self.proxy_status(), body.len());
         let head = format!(
             "HTTP/1.1 {status}\r\nProxy-Status: {cause}\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\n{more}\r\n"
@@ -336,7 +321,7 @@ impl ProxyError {
     pub(crate) fn to_grpc_trailers(&self) -> HeaderMap {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", u16::from(self.grpc_status()).into());
-        insert(&mut trailers, "grpc-message", format!("sealane: {}", self.details_for_client()));
+        insert(&mut trailers, "grpc-message", format!("sealane: {}", self.details));
         insert(&mut trailers, "proxy-status", self.proxy_status());
         trailers
     }

@@ -101,6 +101,10 @@ impl RoutingObjects {
         self.gateways.contains(&format!("{namespace}/{name}"))
     }
 
+    pub(crate) fn set_gateways<'a>(&mut self, names: impl Iterator<Item = &'a ObjectName>) {
+        self.gateways = Arc::new(names.map(ToString::to_string).collect());
+    }
+
     pub(crate) fn has_same_gateways(&self, other: &Self) -> bool {
         self.gateways == other.gateways
     }

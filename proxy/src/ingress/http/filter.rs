@@ -130,7 +130,6 @@ impl<'a> IngressFilter<'a> {
             let input = AccessInput {
                 address: request.origin.address,
                 host: request.normalized.host(),
-                normalized_target: request.normalized.changed_target(),
                 is_https: request.origin.is_https,
                 answers_preflight: rule.as_ref().is_ok_and(|rule| rule.answers_preflight(request)),
             };

@@ -104,7 +104,8 @@ impl<'a> RuleParser<'a> {
         http.allow_only(&[CONNECTION_FIELDS, REQUEST_FIELDS])?;
         let reason = "needs methods or paths, unless an exception has methods, paths or a token; \
                       to deny connections, write its fields directly under deny";
-        self.check_http(&http, AccessRule { action, ..self.conditions(&http)? }, reason)
+        let rule = AccessRule { action, ..self.conditions(&http)? };
+        self.check_http(&http, rule, reason)
     }
 
     fn exceptions(&mut self, deny: &Fields<'_>) -> Result<Vec<AccessRule>, FieldError> {
