@@ -85,7 +85,7 @@ pub(crate) fn can_serve(snapshot: &ConfigSnapshot, port: &OutboundPort) -> bool 
     let mut backends = matcher.routes().rules.iter().flat_map(|rule| &rule.backends);
     matcher.routes().kind.is_http()
         || backends.any(|weighted| {
-            snapshot.resolve_backend(routing, &weighted.backend).is_ok_and(|to| has_endpoint(&to.port))
+            snapshot.resolve_backend(&**routing, &weighted.backend).is_ok_and(|to| has_endpoint(&to.port))
         })
 }
 

@@ -3,6 +3,8 @@
 mod fixture;
 
 use super::*;
+use crate::config::items::ConfigDelta;
+use crate::config::items::ingress::IngressItems;
 use crate::role::tests::wait::settle;
 use crate::role::tests::{assert_round_trip, echo_at_end};
 use fixture::*;
@@ -206,4 +208,24 @@ async fn it_restarts_without_the_agent_and_saves_keys_only_in_the_key_directory(
     let without_keys = ConfigStore::new(&state);
     assert!(without_keys.load().is_none());
     assert!(without_keys.save(&welcome, &delta) && without_keys.load().is_none());
+}
+
+#[tokio::test]
+async fn a_change_of_endpoints_keeps_the_router_the_pools_and_the_health() {
+    let mut builder =
+        SnapshotBuilder::new(crate::tls::tests::identity("west.test", "ns/shop/sa/sealane-ingress-public"));
+    builder.set_cluster("west".parse().unwrap());
+    let mut apply = |delta| {
+        let ingress = Some(IngressItems::merge(builder.ingress_items(), delta, false).unwrap());
+        builder.apply(ConfigDelta { ingress, ..ConfigDelta::default() }).ingress.unwrap()
+    };
+    let [port, kept, added] = [1, 2, 3].map(|port| SocketAddr::new(LOCALHOST, port));
+    let before = apply(gateway_delta(vec![listener_at(port, Tcp, "")], IngressSettings::default(), kept));
+    let after = apply(endpoints_delta(&[kept, added]));
+    assert!(Arc::ptr_eq(&before.router, &after.router));
+    let [old, new] = [&before, &after].map(|ingress| &ingress.backends.values().next().unwrap().ports[&80]);
+    assert_eq!(new.choices.len(), 2);
+    assert!(Arc::ptr_eq(&old.health, &new.health));
+    let [old, new] = [old, new].map(|port| &port.choices[0].dial.as_ref().unwrap().pool);
+    assert!(Arc::ptr_eq(old, new));
 }

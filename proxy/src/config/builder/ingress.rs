@@ -4,9 +4,9 @@ use super::SnapshotBuilder;
 use super::local::ServicePort;
 use crate::config::app_protocol::{self, RequestProtocol};
 use crate::config::items::ingress::{BackendItem, IngressItems};
-use crate::config::snapshot::OutboundPort;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::ingress::{IngressBackend, IngressSnapshot, PortProtocol};
+use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::tls::backend::BackendTlsClient;
 use crate::tls::public::ListenerTls;
 use imbl::OrdMap;
@@ -96,7 +96,11 @@ impl SnapshotBuilder {
             item.service.routing.as_ref().map(|routing| self.routing(routing, last.map(|last| &last.ports)));
         let mut ports = BTreeMap::new();
         for (port, endpoints) in &item.service.ports {
-            let choices = self.endpoint_choices(ServicePort { cluster, service, port: port.port }, endpoints);
+            let mut choices =
+                self.endpoint_choices(ServicePort { cluster, service, port: port.port }, endpoints);
+            if let Some(last) = last.and_then(|last| last.ports.get(&port.port)) {
+                keep_plaintext_pools(&mut choices, last);
+            }
             let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
             outbound.request_protocol = RequestProtocol::of(port);
             outbound.health =
@@ -110,6 +114,21 @@ impl SnapshotBuilder {
             ports.insert(port.port, Arc::new(outbound));
         }
         IngressBackend { ports, affinity: item.service.affinity }
+    }
+}
+
+/// Keeps the connection pool of each pod without a sidecar that the port still has. The builder caches only pools with mTLS.
+fn keep_plaintext_pools(choices: &mut [Arc<UpstreamChoice>], last: &OutboundPort) {
+    let pod = |choice: &UpstreamChoice| match choice.via {
+        UpstreamRoute::Plaintext(address) => Some((address, choice.affinity_hash)),
+        _ => None,
+    };
+    let dials: BTreeMap<_, _> =
+        last.choices.iter().filter_map(|choice| Some((pod(choice)?, &choice.dial))).collect();
+    for choice in choices {
+        if let Some(dial) = pod(choice).and_then(|pod| dials.get(&pod)) {
+            Arc::make_mut(choice).dial.clone_from(dial);
+        }
     }
 }
 

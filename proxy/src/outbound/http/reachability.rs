@@ -33,7 +33,7 @@ impl HttpClient<'_> {
         let mut backends = Vec::<RequestBackend>::new();
         let weighted =
             matcher.routes().rules.iter().flat_map(|rule| &rule.backends).filter(|to| to.weight > 0);
-        for resolved in weighted.filter_map(|to| snapshot.resolve_backend(routing, &to.backend).ok()) {
+        for resolved in weighted.filter_map(|to| snapshot.resolve_backend(&**routing, &to.backend).ok()) {
             if !backends.iter().any(|other| Arc::ptr_eq(&other.port, &resolved.port)) {
                 backends.extend(RequestBackend::new(resolved));
             }

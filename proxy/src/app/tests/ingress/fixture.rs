@@ -4,7 +4,7 @@ use super::*;
 use rustls::pki_types::PrivateKeyDer;
 use sealane_ingress::config::{GatewayConfig, VirtualHost, VirtualHostKey};
 use sealane_ingress::hostname::HostPattern;
-use sealane_route::object::ObjectKind;
+use sealane_route::kind::ObjectKind;
 use sealane_route::table::{Backend, PortRoutes, Rule, WeightedBackend};
 
 pub(super) struct TestIngress {
