@@ -37,6 +37,8 @@ mod foreign;
 mod forward_proxy;
 #[path = "kubernetes/history.rs"]
 mod history;
+#[path = "kubernetes/ingress.rs"]
+mod ingress;
 #[path = "kubernetes/inject.rs"]
 mod inject;
 #[path = "kubernetes/installed.rs"]
