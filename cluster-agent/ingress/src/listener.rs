@@ -9,6 +9,7 @@ use crate::reason::{
 };
 use crate::references::Resolver;
 use crate::spec::{FromNamespaces, FrontendValidation, ListenerSpec, RouteGroupKind, TlsMode};
+use sealane_core::net::ports::{APP_PROBE_PORT, SIDECAR_ADMIN_PORT};
 use sealane_ingress::config::{ClientValidation, Listener, ListenerProtocol};
 use sealane_ingress::hostname::HostPattern;
 use sealane_route::kind::ObjectKind;
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The health port and the admin port of a Gateway's pods on Kubernetes.
-const RESERVED_PORTS: [u16; 2] = [15_021, 15_100];
+const RESERVED_PORTS: [u16; 2] = [APP_PROBE_PORT, SIDECAR_ADMIN_PORT];
 
 /// A listener of a Gateway or a ListenerSet.
 pub(crate) struct ResolvedListener<'a> {

@@ -1,4 +1,6 @@
-//! The conditions of Gateway API objects, and one controller's entries in a list that controllers share. Pure.
+//! Gateway API's status lists, which several controllers share.
+//!
+//! Invariant: other controllers' entries and the order of all entries are kept, so two controllers never undo each other's writes.
 
 use crate::condition::{Condition, ConditionDraft, shorten};
 use sealane_core::time::Millis;
@@ -6,45 +8,49 @@ use sealane_route::compile::RouteCondition;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// What a controller adds to the conditions that it writes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct StatusStamp {
-    pub(crate) controller: &'static str,
-    /// The generation that the conditions describe; 0 if the object has none.
+/// Renders the conditions of one generation of an object.
+#[derive(Clone, Copy)]
+pub(crate) struct ConditionStamp {
+    /// 0 in a manifest.
     pub(crate) generation: u64,
     pub(crate) now: Millis,
 }
 
-impl StatusStamp {
-    /// Completes conditions. Those whose status is the same in `before.conditions` keep their transition time.
-    pub(crate) fn conditions(self, conditions: Vec<RouteCondition>, before: &Value) -> Vec<Condition> {
+impl ConditionStamp {
+    /// Unchanged transition times come from `stored["conditions"]`.
+    pub(crate) fn apply(self, conditions: &[RouteCondition], stored: &Value) -> Vec<Value> {
         let generation = i64::try_from(self.generation).ok().filter(|generation| *generation > 0);
-        let before = Vec::<Condition>::deserialize(&before["conditions"]).unwrap_or_default();
-        let stamp = |RouteCondition { kind, is_true, reason, message }| {
-            let status = if is_true { "True" } else { "False" };
-            ConditionDraft::new(kind, status, reason, shorten(message)).stamp(&before, generation, self.now)
+        let stored = Vec::<Condition>::deserialize(&stored["conditions"]).unwrap_or_default();
+        let stamp = |condition: &RouteCondition| {
+            let status = if condition.is_true { "True" } else { "False" };
+            let draft = ConditionDraft::new(
+                condition.kind,
+                status,
+                condition.reason,
+                shorten(condition.message.clone()),
+            );
+            json!(draft.stamp(&stored, generation, self.now))
         };
-        conditions.into_iter().map(stamp).collect()
+        conditions.iter().map(stamp).collect()
     }
+}
 
-    /// Replaces this controller's entries in the list `before`. `field` is `parentRef` or `ancestorRef`.
-    pub(crate) fn entries(
-        self,
-        field: &str,
-        mut own: Vec<(&Value, Vec<RouteCondition>)>,
-        before: &Value,
-    ) -> Value {
-        let entry = |(reference, conditions): (&Value, _), before: &Value| json!({field: reference, "controllerName": self.controller, "conditions": self.conditions(conditions, before)});
-        // Keep the order of the entries, so that two controllers never undo each other's writes.
-        let mut entries = Vec::new();
-        for old in before.as_array().into_iter().flatten() {
-            if old["controllerName"] != self.controller {
-                entries.push(old.clone());
-            } else if let Some(at) = own.iter().position(|(reference, _)| **reference == old[field]) {
-                entries.push(entry(own.remove(at), old));
-            }
+/// Replaces our entries in the list `stored` with `desired`. `render` gets the stored entry that it replaces, or null.
+pub(crate) fn merge_entries<T>(
+    stored: &Value,
+    mut desired: Vec<T>,
+    is_ours: impl Fn(&Value) -> bool,
+    replaces: impl Fn(&T, &Value) -> bool,
+    render: impl Fn(T, &Value) -> Value,
+) -> Vec<Value> {
+    let mut entries = Vec::new();
+    for old in stored.as_array().into_iter().flatten() {
+        if !is_ours(old) {
+            entries.push(old.clone());
+        } else if let Some(at) = desired.iter().position(|entry| replaces(entry, old)) {
+            entries.push(render(desired.remove(at), old));
         }
-        entries.extend(own.into_iter().map(|parent| entry(parent, &Value::Null)));
-        Value::Array(entries)
     }
+    entries.extend(desired.into_iter().map(|entry| render(entry, &Value::Null)));
+    entries
 }

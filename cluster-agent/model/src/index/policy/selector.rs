@@ -1,8 +1,9 @@
 //! The label selector that decides which pods a policy applies to.
 
+use sealane_agent_ingress::label_selector::{LabelRequirement, SelectorOperator};
 use sealane_core::text::is_likely_typo;
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -54,24 +55,6 @@ pub struct PodSelector {
     /// Whether the pod selector, its `matchLabels` or its `matchExpressions` was written as an empty `{}` or `[]`.
     #[serde(skip)]
     pub(super) has_empty_field: bool,
-}
-
-/// One entry of `matchExpressions`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct LabelRequirement {
-    key: String,
-    operator: SelectorOperator,
-    #[serde(default)]
-    values: BTreeSet<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-enum SelectorOperator {
-    In,
-    NotIn,
-    Exists,
-    DoesNotExist,
 }
 
 impl PodSelector {
@@ -143,11 +126,8 @@ impl PodSelector {
         if let Some(invalid) = self.invalid_label() {
             return Some(invalid);
         }
-        let is_bad = |wanted: &&LabelRequirement| {
-            wanted.values.is_empty()
-                == matches!(wanted.operator, SelectorOperator::In | SelectorOperator::NotIn)
-        };
-        let LabelRequirement { key, operator, .. } = self.match_expressions.iter().find(is_bad)?;
+        let LabelRequirement { key, operator, .. } =
+            self.match_expressions.iter().find(|wanted| !wanted.is_valid())?;
         Some(match operator {
             SelectorOperator::In | SelectorOperator::NotIn => {
                 format!("{operator:?} of the label {key:?} needs values")
@@ -173,18 +153,6 @@ impl fmt::Display for PodSelector {
             }
         });
         f.write_str(&Vec::from_iter(labels.chain(expressions)).join(","))
-    }
-}
-
-impl LabelRequirement {
-    fn matches(&self, value: Option<&str>) -> bool {
-        let is_named = || value.is_some_and(|value| self.values.iter().any(|named| named == value));
-        match self.operator {
-            SelectorOperator::In => is_named(),
-            SelectorOperator::NotIn => !is_named(),
-            SelectorOperator::Exists => value.is_some(),
-            SelectorOperator::DoesNotExist => value.is_none(),
-        }
     }
 }
 
