@@ -5,6 +5,7 @@ mod connection_state;
 mod connections;
 mod cors;
 mod endpoint_discovery;
+mod ingress;
 mod local_responses;
 mod mirrors;
 mod policies;
