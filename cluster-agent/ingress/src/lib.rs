@@ -26,3 +26,6 @@ pub use gateway::workload_name;
 pub use objects::{IngressObject, IngressObjects};
 pub use reason::CONDITION_TYPES;
 pub use translator::Translator;
+
+#[cfg(test)]
+mod tests;
