@@ -46,7 +46,8 @@ use sealane_http::http1::ConnectionEnd;
 use sealane_http::{
     ClientProtocol, Limits, PeerBucket, ProxyError, ProxyErrorKind, http1, http2, read_protocol, refuse,
 };
-use std::net::SocketAddr;
+use sealane_runtime::acceptor;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use transport::ClientTransport;
@@ -94,9 +95,14 @@ impl<'a> HttpClient<'a> {
         client_hash(self.from.ip(), self.caller())
     }
 
+    /// The address by which memory budgets are shared. An outside client can use every address of its IPv6 /64.
+    fn source(&self) -> IpAddr {
+        if self.destination.is_some() { self.from.ip() } else { acceptor::source(self.from.ip()) }
+    }
+
     /// The proxy's limits, with this client's share of the buffer budget.
     pub(crate) fn limits(&self) -> Limits {
-        Limits { peer: self.is_remote().then(|| PeerBucket::of(self.from.ip())), ..self.context.http_limits }
+        Limits { peer: self.is_remote().then(|| PeerBucket::of(self.source())), ..self.context.http_limits }
     }
 }
 

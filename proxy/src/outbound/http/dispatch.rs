@@ -134,9 +134,10 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
-        let HttpClient { context, destination, service, from, .. } = self.client;
+        let HttpClient { context, destination, service, .. } = self.client;
         // The clients of an ingress have separate shares, so that one cannot use up the budget of all.
-        let owner = if destination.is_some() { service.to_string() } else { from.ip().to_string() };
+        let owner =
+            if destination.is_some() { service.to_string() } else { self.client.source().to_string() };
         context.memory_budget.track_until_revoked(owner.into(), true, flow)
     }
 }
