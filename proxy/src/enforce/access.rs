@@ -105,7 +105,8 @@ impl<'a, E: Enforcer<'a>, D: AsMut<AccessOutcome>> RequestFilter<D> for AccessFi
             token,
             authorizer: outcome.authorizer.clone(),
         };
-        if is_tunnel || request.method() == b"CONNECT" {
+        let is_http2_upgrade = upgrade.is_some() && context.head.protocol() == b"HTTP/2";
+        if is_tunnel || is_http2_upgrade || request.method() == b"CONNECT" {
             self.tunnel_denied = Some(self.enforcer.tunnel_denied((!is_tunnel).then(as_upgrade)));
         } else if upgrade.is_some() {
             self.enforcer.set_upgrade(as_upgrade());

@@ -8,9 +8,10 @@ use crate::filter::RequestFields;
 use crate::plan::{RequestPlan, edit_header_map};
 use crate::repair::carrier::{self, Carrier, PLACEHOLDER_PATH};
 use crate::repair::request::can_carry_target;
+use h2::ext::Protocol;
 use http::header::HOST;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Request, Uri};
+use http::{HeaderValue, Method, Request, Uri};
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 
@@ -42,6 +43,10 @@ impl RouteRequest for RequestView<'_> {
             if let Some(authority) = authority.or_else(|| Carrier::Authority.get(self.0)) {
                 return Some(authority.into());
             }
+        }
+        // At an ingress, the extended CONNECT of a WebSocket has become the GET that the backend receives.
+        if name == "upgrade" && self.0.method() == Method::GET {
+            return self.0.extensions().get::<Protocol>().map(|protocol| protocol.as_str().as_bytes().into());
         }
         join_header_lines(name, self.0.headers().get_all(name).iter().map(HeaderValue::as_bytes))
     }

@@ -35,10 +35,7 @@ impl ClientAccess {
         request: &impl RouteRequest,
         input: AccessInput<'_>,
     ) -> Option<Box<AccessCheck<'_>>> {
-        if self.is_unrestricted(snapshot)
-            && request.method() != b"CONNECT"
-            && request.header("upgrade").is_none()
-        {
+        if self.is_unrestricted(snapshot) && request.header("upgrade").is_none() {
             return None;
         }
         let AccessInput { address, host, is_https, answers_preflight } = input;
