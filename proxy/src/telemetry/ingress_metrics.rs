@@ -1,16 +1,27 @@
 //! The metrics of an ingress's listeners. Other roles have no such series.
 
 use super::session_metrics::GaugeGuard;
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use rustls::HandshakeKind;
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct IngressPortLabels {
+    port: u16,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct HandshakeLabels {
+    kind: &'static str,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct IngressMetrics {
-    connections: Family<[(&'static str, u16); 1], Gauge>,
-    handshakes: Family<[(&'static str, &'static str); 1], Counter>,
+    connections: Family<IngressPortLabels, Gauge>,
+    handshakes: Family<HandshakeLabels, Counter>,
 }
 
 impl IngressMetrics {
@@ -22,18 +33,18 @@ impl IngressMetrics {
         );
         registry.register(
             "ingress_tls_handshakes",
-            "Completed TLS handshakes with the clients of an ingress",
+            "Full and resumed TLS handshakes with the clients of an ingress",
             self.handshakes.clone(),
         );
     }
 
     /// Counts a client connection until the guard is dropped.
     pub(crate) fn connection(&self, port: u16) -> GaugeGuard {
-        GaugeGuard::new(self.connections.get_or_create(&[("port", port)]).clone())
+        GaugeGuard::new(self.connections.get_or_create(&IngressPortLabels { port }).clone())
     }
 
     pub(crate) fn record_handshake(&self, kind: Option<HandshakeKind>) {
         let kind = if kind == Some(HandshakeKind::Resumed) { "resumed" } else { "full" };
-        self.handshakes.get_or_create(&[("kind", kind)]).inc();
+        self.handshakes.get_or_create(&HandshakeLabels { kind }).inc();
     }
 }
