@@ -1,5 +1,7 @@
 //! Tests a Gateway from its manifests to an HTTPS client. Its backends are in another network.
 
+mod access;
+
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::http::{self, Greeting, KeepAliveConnection};
 use sealane_demo::harness::ingress::{self, HEALTH_PORT, HOST, HTTP_PORT, HTTPS_PORT, LocalIngress};
@@ -74,6 +76,6 @@ fn a_gateway_follows_its_routes_and_certificates() {
         wait::until_true("the deleted certificate is removed", WAIT_TIMEOUT, is_removed).await?;
         ensure!(http::get(gateway.socket(HTTP_PORT), "/").await?.status == 200, "the other listener works");
         ensure!(health().await?.status == 503);
-        Ok(())
+        access::check_who_may_enter(&federation, &east, &gateway).await
     });
 }

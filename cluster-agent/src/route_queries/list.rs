@@ -178,6 +178,7 @@ fn routing_object(
     for parent in gateways {
         add(format!("Gateway {}", parent.gateway), &parent.conditions);
     }
+    add(String::new(), statuses.tables.objects().gateway_policy_condition(object).as_slice());
     let names: BTreeSet<String> = match key.kind {
         ObjectKind::TrafficPolicy => object
             .gateway_parents

@@ -28,11 +28,12 @@ fn with_field(name: &str, parent: &str, field: &str, value: Value) -> Result<Val
 }
 
 /// Rules with a mistake in `deny`, `token` or `authorizer`, and a part of the API server's message.
-fn invalid_rules() -> [(Value, &'static str); 6] {
+fn invalid_rules() -> [(Value, &'static str); 7] {
     let token = json!({"issuer": "https://a.example", "audiences": ["a"], "claims": {"scope": null}});
     let authorizer = json!({"service": "opa", "port": 9191, "protocol": "GRPC", "timeout": "11s"});
     [
         (json!({"deny": {"ports": [80]}, "except": {"namespaces": ["ops"]}}), "the only field of its rule"),
+        (json!({"deny": {"hosts": ["shop.example.com"]}}), "need spec.targetRef"),
         (json!({"deny": {"ports": [80], "except": {}}}), "would exempt every caller"),
         (json!({"deny": {"ports": [80], "exceptAny": [{"paths": ["/a"]}]}}), "needs deny.http"),
         (json!({"http": {"ports": [80], "paths": ["/a"], "tokn": {}}}), "unknown field"),
@@ -42,7 +43,9 @@ fn invalid_rules() -> [(Value, &'static str); 6] {
 }
 
 /// Valid policies that no case edits with `kubectl replace`.
-fn other_valid_policies() -> [Value; 4] {
+fn other_valid_policies() -> [Value; 5] {
+    let of_gateway =
+        json!([{"deny": {"http": {"paths": ["/a"]}, "exceptAny": [{"addresses": ["192.0.2.0/24"]}]}}]);
     let authorizer = json!({"service": "opa", "namespace": "auth", "port": 9191, "protocol": "GRPC"});
     let rules = json!([{"deny": {"http": {"ports": [80]}, "except": {"paths": ["/a"]}}},
         {"http": {"ports": [80], "authorizer": authorizer}}]);
@@ -50,6 +53,7 @@ fn other_valid_policies() -> [Value; 4] {
         policy("updated", &valid_spec()),
         policy("patched", &valid_spec()),
         policy("all-pods", &json!({"podSelector": {}, "mode": "Audit"})),
+        policy("gateway", &json!({"targetRef": {"kind": "Gateway", "name": "public"}, "rules": of_gateway})),
         policy("end-users", &json!({"rules": rules})),
     ]
 }

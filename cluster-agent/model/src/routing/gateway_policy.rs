@@ -59,3 +59,36 @@ impl ClusterIndex {
         Some(rate_limit_to_wire(format!("{namespace}/{name}"), rate_limit(policy)?))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::index::{ClusterIndex, IndexChange, IndexedObject, IndexedRoute};
+    use sealane_agent_ingress::inputs::IngressKind;
+    use sealane_route::kind::ObjectKind;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn the_oldest_policy_limits_a_gateway_of_our_class() {
+        let mut index = ClusterIndex::default();
+        for (name, created) in [("a", "2026-02-01T00:00:00Z"), ("b", "2026-01-01T00:00:00Z")] {
+            let metadata =
+                from_value(json!({"namespace": "shop", "name": name, "creationTimestamp": created})).unwrap();
+            let spec =
+                json!({"targetRef": {"kind": "Gateway", "name": "public"}, "rateLimit": {"perCaller": 5}});
+            let policy =
+                IndexedRoute::reduce(ObjectKind::TrafficPolicy, &metadata, &spec, None).unwrap().unwrap();
+            index.apply(IndexChange::Put(IndexedObject::Route(policy)));
+        }
+        for (class, expected) in [("sealane", ["Conflicted", "Accepted"]), ("nginx", ["NoMatchingParent"; 2])]
+        {
+            let gateway = json!({"metadata": {"namespace": "shop", "name": "public"}, "spec": {"gatewayClassName": class}});
+            index.apply(IndexChange::Put(IndexedObject::of_ingress(IngressKind::Gateway, &gateway).unwrap()));
+            let conditions =
+                index.routing.all().filter_map(|policy| index.routing.gateway_policy_condition(policy));
+            assert_eq!(Vec::from_iter(conditions.map(|condition| condition.reason)), expected);
+        }
+        let limit =
+            |gateway| index.gateway_rate_limit(&"shop".parse().unwrap(), gateway).map(|limit| limit.policy);
+        assert_eq!(["public", "other"].map(limit), [Some("shop/b".to_owned()), None]);
+    }
+}
