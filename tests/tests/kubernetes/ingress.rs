@@ -4,9 +4,8 @@ use crate::member::MemberCluster;
 use crate::rbac::{AGENT, grant_for};
 use crate::sink::object;
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
-use sealane_demo::harness::LocalFederation;
 use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{LocalFederation, LocalLab};
 use sealane_tests::charts::{objects, render};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{WAIT_TIMEOUT, tools};
@@ -48,7 +47,7 @@ fn gateway_gets_its_objects_and_its_status() {
         let kubeconfig = east.plane.kubeconfig_of(AGENT, "")?;
         east.start_with("a", Some(&kubeconfig), &AGENT_ARGS).await?;
         is_programmed_once_it_has_a_name_an_address_and_a_pod(&east.plane).await?;
-        pod_is_restricted_and_gets_the_roots(&east.plane).await?;
+        pod_is_restricted_and_gets_the_roots(lab, &east.plane).await?;
         drift_is_repaired_and_listeners_restart_no_pod(&east.plane).await?;
         route_has_an_entry_for_each_parent(&east.plane).await?;
 
@@ -148,13 +147,13 @@ async fn is_programmed_once_it_has_a_name_an_address_and_a_pod(plane: &ControlPl
         .await
 }
 
-async fn pod_is_restricted_and_gets_the_roots(plane: &ControlPlane) -> Result<()> {
+async fn pod_is_restricted_and_gets_the_roots(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let spec = object(plane, DEPLOYMENT).await?["spec"]["template"]["spec"].take();
     let args =
         spec["containers"][0]["args"].as_array().context("no arguments")?.iter().filter_map(Value::as_str);
-    let line =
-        ["sealane"].into_iter().chain(args).map(|arg| arg.replace("$(POD_NAMESPACE)/$(POD_NAME)", "shop/a"));
-    sealane::args::Args::try_parse_from(line)?;
+    // The program checks the flags and their values before it reaches `--help`. Only the kubelet expands variables.
+    let line: Vec<&str> = args.filter(|arg| !arg.contains("$(")).chain(["--help"]).collect();
+    lab.launcher().run(&line).await?;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "namespace": "shop"}, "spec": spec});
     plane.apply(&pod.to_string()).await?;
     expect(plane, "configmap/sealane-roots", "{.kind}", "ConfigMap").await
