@@ -190,3 +190,25 @@ spec:
         pathPrefix: /check
         includeRequestHeadersInCheck: [cookie]
         headersToUpstreamOnAllow: [x-user]
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: public, namespace: shop}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+    - port: {number: 80, name: http, protocol: HTTP}
+      hosts: ["*"]
+      tls: {httpsRedirect: true}
+    - port: {number: 443, name: https, protocol: HTTPS}
+      hosts: ["*.example.com", "blog/example.org"]
+      tls: {mode: SIMPLE, credentialName: shop-tls}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: storefront, namespace: shop}
+spec:
+  hosts: [shop.example.com]
+  gateways: [public]
+  http:
+    - route: [{destination: {host: cart, port: {number: 80}}}]

@@ -9,6 +9,8 @@ pub(crate) fn refused_field<'v>(name: &'v str, value: &'v Value) -> Option<&'v s
     match value {
         Value::Array(items) if items.len() > max_items(name) => Some(name),
         Value::Array(items) => items.iter().find_map(|item| refused_field(name, item)),
+        // Unlike a filter's host name, a listener's may have a wildcard.
+        _ if name == "listeners" => (!is_valid("hostnames", &value["hostname"])).then_some("hostname"),
         _ if !is_valid(name, value) => Some(name),
         Value::Object(fields) => fields.iter().find_map(|(name, value)| refused_field(name, value)),
         _ => None,
@@ -18,7 +20,7 @@ pub(crate) fn refused_field<'v>(name: &'v str, value: &'v Value) -> Option<&'v s
 fn max_items(name: &str) -> usize {
     match name {
         "hostnames" | "codes" => 1024,
-        "matches" | "allowOrigins" | "allowHeaders" | "exposeHeaders" => 64,
+        "listeners" | "matches" | "allowOrigins" | "allowHeaders" | "exposeHeaders" => 64,
         "parentRefs" => 32,
         _ => 16,
     }

@@ -7,6 +7,7 @@ mod conditions;
 mod custom;
 mod deny;
 mod destination_rule;
+mod gateway;
 mod mesh_config;
 mod peer_authentication;
 mod ports;
@@ -30,7 +31,8 @@ fn check_host(host: &Field<'_>) {
 
 pub(crate) fn convert(output: &mut Output<'_>) {
     let destination_rules = DestinationRules::read(output);
-    virtual_service::convert(output);
+    let gateways = gateway::convert(output);
+    virtual_service::convert(output, &gateways);
     destination_rules.apply(output);
     authorization::convert(output);
     peer_authentication::convert(output);

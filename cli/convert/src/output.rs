@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The order of the output: each object comes after those that it refers to.
-const KIND_ORDER: [&str; 8] = [
+const KIND_ORDER: [&str; 9] = [
     "Service",
     "ReferenceGrant",
+    "Gateway",
     "HTTPRoute",
     "GRPCRoute",
     "TLSRoute",

@@ -3,9 +3,13 @@
 //! In an HTTPRoute the most specific match wins. Where a later match would beat an earlier one, the earlier rule also gets the
 //! intersection of both: it is at least as specific, and a tie goes to the earlier rule.
 
-use crate::field::Field;
+mod parent;
+
+pub(crate) use parent::{GatewayParent, ParentTarget, RouteParent};
+
+use crate::field::{Field, InputObject};
 use crate::inventory::{ServiceRef, list};
-use crate::manifest::{GATEWAY_VERSION, check_manifest, manifest, reference};
+use crate::manifest::{check_manifest, reference};
 use crate::matches::{Overlap, RequestMatch, TextMatch};
 use crate::output::Output;
 use crate::protocol::PortProtocol;
@@ -34,6 +38,8 @@ pub(crate) struct Rule<'a> {
     /// The rule's other fields, such as `backendRefs`.
     pub(crate) fields: Value,
     pub(crate) grpc_retries: Option<GrpcRetries<'a>>,
+    /// The object that delegates to the rule's.
+    pub(crate) root: Option<&'a InputObject>,
     /// Whether the rule refuses its requests.
     pub(crate) restricts_access: bool,
 }
@@ -46,6 +52,7 @@ impl<'a> Rule<'a> {
             filters: Vec::new(),
             fields: json!({"backendRefs": backends}),
             grpc_retries: None,
+            root: None,
             restricts_access: false,
         }
     }
@@ -221,40 +228,6 @@ fn keep_order(rules: &mut [Rule<'_>]) {
     }
 }
 
-/// The Service and the port that a route steers.
-#[derive(Debug, Clone)]
-pub(crate) struct RouteParent {
-    pub(crate) service: ServiceRef,
-    /// `None` if the input lacks the Service.
-    pub(crate) port: Option<u16>,
-    protocol: Option<PortProtocol>,
-    /// The route's namespace. If it is not the Service's, the route holds only for the callers in it.
-    pub(crate) namespace: String,
-    /// The route's name.
-    pub(crate) name: String,
-}
-
-impl RouteParent {
-    fn report_unknown_ports(&self, field: &Field<'_>) {
-        if self.port.is_none() && !field.object.has_errors() {
-            field.warn(format!(
-                "the input lacks {}: check that the route suits the protocols of its ports",
-                self.service
-            ));
-        }
-    }
-
-    fn route(&self, kind: &str, name: &str, rules: &[Value]) -> Value {
-        let parent = reference(&self.service, self.port, &self.namespace);
-        manifest(
-            GATEWAY_VERSION,
-            kind,
-            (&self.namespace, name),
-            json!({"parentRefs": [parent], "rules": rules}),
-        )
-    }
-}
-
 impl<'a> Output<'a> {
     /// One parent for each port of a Service that has a wanted protocol. Reports a Service that another object steers.
     pub(crate) fn parents(
@@ -270,7 +243,7 @@ impl<'a> Output<'a> {
             return Vec::new();
         }
         let any_port = RouteParent {
-            service: service.clone(),
+            target: ParentTarget::Service(service.clone()),
             port: None,
             protocol: None,
             namespace: namespace.to_owned(),
@@ -336,7 +309,7 @@ impl<'a> Output<'a> {
             _ => {}
         }
         if port.is_none() {
-            let lacking = if ports.is_none() { original } else { &parent.service };
+            let lacking = parent.service().filter(|_| ports.is_some()).unwrap_or(original);
             field.fail_for_missing_service(lacking);
         }
         if self
@@ -347,7 +320,7 @@ impl<'a> Output<'a> {
             field
                 .warn(format!("{service} is an ExternalName, and has no endpoints: name its target instead"));
         }
-        if service.namespace != parent.namespace && parent.namespace == parent.service.namespace {
+        if service.namespace != parent.namespace && !parent.is_consumer_route() {
             self.grant(field.object, &parent.namespace, service);
         }
         reference(service, port, &parent.namespace)
@@ -355,9 +328,9 @@ impl<'a> Output<'a> {
 
     /// Adds the HTTPRoutes for rules of which the first that matches wins.
     pub(crate) fn add_http_routes(&mut self, parent: &RouteParent, mut rules: Vec<Rule<'a>>) {
-        if rules.is_empty() || parent.namespace != parent.service.namespace {
+        if let Some(service) = parent.service().filter(|_| rules.is_empty() || parent.is_consumer_route()) {
             // Some calls get no route, and must not get the retries of one.
-            self.policy(&parent.service).grpc_retries.push(None);
+            self.policy(service).grpc_retries.push(None);
         }
         let Some(first) = rules.first().map(|rule| rule.source.clone()) else { return };
         if rules.iter().map(|rule| rule.matches.len()).sum::<usize>() > MAX_MATCHES {
@@ -376,7 +349,7 @@ impl<'a> Output<'a> {
         if parent.protocol == Some(PortProtocol::AssumedHttp) {
             first.warn(format!(
                 "the port of {} declares no protocol, and is treated as HTTP: set its appProtocol",
-                parent.service
+                parent.target
             ));
         }
         let (mut routes, mut match_count) = (Vec::<Vec<Value>>::new(), 0);
@@ -402,10 +375,19 @@ impl<'a> Output<'a> {
             }
         }
         // The rules may come from delegates of the object that steers the Service.
-        let owner = self.route_owners.get(&(parent.service.clone(), parent.namespace.clone())).copied();
-        let sources: Vec<_> = rules.iter().map(|rule| rule.source.object).chain(owner).collect();
-        if !sources.iter().any(|source| source.has_errors()) {
-            let policy = self.policy(&parent.service);
+        let owner = parent
+            .service()
+            .and_then(|it| self.route_owners.get(&(it.clone(), parent.namespace.clone())))
+            .copied();
+        let sources: Vec<_> = rules
+            .iter()
+            .flat_map(|rule| rule.root.into_iter().chain([rule.source.object]))
+            .chain(owner)
+            .collect();
+        if let Some(service) = parent.service()
+            && !sources.iter().any(|source| source.has_errors())
+        {
+            let policy = self.policy(service);
             policy.has_http_route = true;
             policy
                 .grpc_retries
@@ -454,7 +436,7 @@ impl<'a> Output<'a> {
         if let Some(port) = parent.port.filter(|_| parent.protocol.is_some_and(PortProtocol::is_detected)) {
             field.warn(format!(
                 "port {port} of {} declares no protocol, so its TCPRoute also gets HTTP connections",
-                parent.service
+                parent.target
             ));
         }
         check_manifest(field, &route);

@@ -2,6 +2,7 @@
 
 mod access;
 mod access_differences;
+mod gateway;
 mod input;
 mod istio_access;
 mod istio_model;

@@ -222,6 +222,13 @@ fn routing_by_service(output: &Output<'_>) -> BTreeMap<ServiceRef, ServiceRoutin
     for route in output.valid_objects().filter(|object| object["kind"] == "HTTPRoute") {
         let namespace = route["metadata"]["namespace"].as_str().unwrap_or_default();
         let parent = &route["spec"]["parentRefs"][0];
+        if parent["kind"] == "Gateway" {
+            // An ingress applies each backend's own TrafficPolicy.
+            for backend in list(&route["spec"]["rules"]).flat_map(|rule| list(&rule["backendRefs"])) {
+                services.entry(referenced_service(backend, namespace)).or_default();
+            }
+            continue;
+        }
         let routing = services.entry(referenced_service(parent, namespace)).or_default();
         routing.routed_ports.extend(parent["namespace"].is_null().then(|| port(parent)));
         for rule in list(&route["spec"]["rules"]) {

@@ -1,10 +1,12 @@
 //! A VirtualService becomes routes, and its faults and gRPC retries a TrafficPolicy.
 
+mod binding;
 mod conditions;
 mod connections;
 mod delegate;
 mod filters;
 
+use super::gateway::{Gateways, ListenerKind};
 use super::{NETWORKING, check_host};
 use crate::field::{Field, InputObject};
 use crate::inventory::ServiceRef;
@@ -12,6 +14,7 @@ use crate::output::Output;
 use crate::protocol::PortProtocol;
 use crate::retries::{GrpcRetries, retry_attempts, retry_conditions};
 use crate::routes::{RouteParent, Rule, header_filters, set_weights_if_several, widened_timeout};
+use binding::{GatewayBinder, is_refusal};
 use conditions::{applies, is_complete, read_matches};
 use delegate::{MergedRule, is_delegate, merged_rules};
 use filters::{cors, mirrors, redirect};
@@ -21,9 +24,10 @@ use std::collections::BTreeSet;
 /// Istio's conditions if `retryOn` is missing.
 const DEFAULT_RETRY_ON: &str = "connect-failure,refused-stream,unavailable,cancelled";
 
-pub(super) fn convert(output: &mut Output<'_>) {
+pub(super) fn convert<'a>(output: &mut Output<'a>, gateways: &Gateways<'a>) {
+    let mut binder = GatewayBinder::new(gateways);
     let all = output.inventory.all(NETWORKING, "VirtualService");
-    all.iter().filter(|it| !is_delegate(it)).for_each(|it| convert_root(output, it));
+    all.iter().filter(|it| !is_delegate(it)).for_each(|it| convert_root(output, &mut binder, it));
     for spec in all.iter().filter(|it| !it.is_converted()).map(|it| it.traffic_spec()) {
         spec.accept();
         spec.warn("is not converted: it has no hosts, and no converted VirtualService delegates to it");
@@ -31,16 +35,61 @@ pub(super) fn convert(output: &mut Output<'_>) {
     all.iter().filter(|it| is_delegate(it)).for_each(|it| delegate::accept_ignored_rules(it));
 }
 
-fn convert_root<'a>(output: &mut Output<'a>, object: &'a InputObject) {
+fn convert_root<'a>(output: &mut Output<'a>, binder: &mut GatewayBinder<'a, '_>, object: &'a InputObject) {
     let spec = object.traffic_spec();
     let gateways = spec.get("gateways");
-    if !is_for_mesh(&gateways) {
+    let parents = Vec::from_iter(gateways.items().iter().flat_map(|reference| binder.parents(reference)));
+    for (kind, parent) in &parents {
+        match kind {
+            ListenerKind::Http | ListenerKind::Https => {
+                convert_gateway_http(output, &spec.get("http"), parent)
+            }
+            ListenerKind::TlsPassthrough => {
+                connections::convert_tls(output, &spec.get("tls").items(), parent)
+            }
+            ListenerKind::TlsTerminate | ListenerKind::Tcp => {
+                connections::convert_tcp(output, &spec.get("tcp").items(), parent)
+            }
+            ListenerKind::Redirect => {}
+        }
+    }
+    let has_services = is_for_mesh(&gateways) && convert_for_mesh(output, object, !parents.is_empty());
+    if has_services || !parents.is_empty() {
+        connections::report_unused(&spec.get("tcp"));
+        connections::report_unused(&spec.get("tls"));
+    } else {
         spec.accept();
-        return spec.warn("is not converted: spec.gateways lacks mesh");
     }
-    if gateways.texts().len() > 1 {
-        gateways.warn("only the calls in the mesh are converted: ingress gateways need their own routes");
+}
+
+/// An ingress takes faults and gRPC retries from each backend's TrafficPolicy, so a Gateway's route cannot have its own.
+fn convert_gateway_http<'a>(output: &mut Output<'a>, http: &Field<'a>, parent: &RouteParent) {
+    let (sources, mut rules) = (merged_rules(output.inventory, http), Vec::new());
+    for source in &sources {
+        let (fault, has_fault) = (source.get("fault"), read_fault(&source.get("fault")).is_some());
+        for rule in http_rule(output, source, parent).into_iter().filter(|rule| !rule.matches.is_empty()) {
+            match has_fault {
+                true if rule.restricts_access => {
+                    fault.fail("restricts access, but a Gateway's route has no faults: use an AccessPolicy")
+                }
+                true => fault.warn("is left out at the Gateway, whose routes have no faults"),
+                false => {}
+            }
+            if let Some(retries) = rule.grpc_retries.as_ref().filter(|retries| retries.source.is_set()) {
+                retries.source.warn(
+                    "at the Gateway, the backend's TrafficPolicy decides which gRPC statuses are retried",
+                );
+            }
+            rules.push(Rule { root: Some(http.object), ..rule });
+        }
     }
+    output.add_http_routes(parent, rules);
+    sources.iter().for_each(MergedRule::report_delegate_errors);
+}
+
+/// Returns whether any host is a Service.
+fn convert_for_mesh<'a>(output: &mut Output<'a>, object: &'a InputObject, has_gateway: bool) -> bool {
+    let spec = object.traffic_spec();
     let export_to = spec.get("exportTo");
     let scopes = export_to.texts();
     let mut services = BTreeSet::new();
@@ -48,7 +97,8 @@ fn convert_root<'a>(output: &mut Output<'a>, object: &'a InputObject) {
         let Some(service) =
             host.required_text().and_then(|host| output.inventory.resolve_host(host, &object.namespace))
         else {
-            host.warn("is not a Service of the cluster, and gets no route");
+            let place = if has_gateway { " inside the mesh" } else { "" };
+            host.warn(format!("is not a Service of the cluster, and gets no route{place}"));
             continue;
         };
         let is_private = scopes == ["."] && service.namespace != object.namespace;
@@ -60,12 +110,7 @@ fn convert_root<'a>(output: &mut Output<'a>, object: &'a InputObject) {
             convert_host(output, &host, &service, namespace);
         }
     }
-    if services.is_empty() {
-        spec.accept();
-    } else {
-        connections::report_unused(&spec.get("tcp"));
-        connections::report_unused(&spec.get("tls"));
-    }
+    !services.is_empty()
 }
 
 fn convert_host<'a>(output: &mut Output<'a>, host: &Field<'a>, service: &ServiceRef, namespace: &str) {
@@ -99,8 +144,7 @@ fn is_for_mesh(gateways: &Field<'_>) -> bool {
 }
 
 fn restricts_access(rule: &MergedRule<'_>) -> bool {
-    rule.get("directResponse").is_set()
-        || matches!(rule.get("fault").peek()["abort"]["httpStatus"].as_u64(), Some(401 | 403))
+    is_refusal(rule.get("directResponse").peek(), rule.get("fault").peek())
 }
 
 fn convert_http<'a>(output: &mut Output<'a>, sources: &[MergedRule<'a>], parents: &[RouteParent]) {
@@ -131,9 +175,11 @@ fn convert_http<'a>(output: &mut Output<'a>, sources: &[MergedRule<'a>], parents
         }
         output.add_http_routes(parent, rules);
     }
-    if let Some(((field, [delay, abort]), parent)) = first_fault.zip(parents.first()) {
+    if let Some(((field, [delay, abort]), service)) =
+        first_fault.zip(parents.first().and_then(RouteParent::service))
+    {
         for (name, value) in [("delay", delay), ("abort", abort), ("rules", json!(faulty_rules))] {
-            if !output.set_policy(&field, &parent.service, ["faults", name], value) {
+            if !output.set_policy(&field, service, ["faults", name], value) {
                 field.fail("another object has a fault for this Service, which can have only one");
             }
         }

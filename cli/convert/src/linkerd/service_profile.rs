@@ -87,7 +87,9 @@ fn convert_routes<'a>(output: &mut Output<'a>, spec: &Field<'a>, service: &Servi
 fn backends<'a>(output: &mut Output<'a>, spec: &Field<'a>, parent: &RouteParent) -> Vec<Value> {
     let overrides = spec.get("dstOverrides").items();
     if overrides.is_empty() {
-        return vec![output.backend(spec, parent, &parent.service, parent.port)];
+        return Vec::from_iter(
+            parent.service().map(|service| output.backend(spec, parent, service, parent.port)),
+        );
     }
     let mut backends = Vec::new();
     for item in overrides {

@@ -1,5 +1,6 @@
 //! Reads the items of a rule's `match`.
 
+use super::binding::gateway_name;
 use super::is_for_mesh;
 use crate::field::Field;
 use crate::matches::{RequestMatch, TextMatch};
@@ -9,15 +10,23 @@ const STRING_MATCH: [&str; 3] = ["exact", "prefix", "regex"];
 /// Names such as `@request.auth.claims.group` and `:path` are no headers of an HTTPRoute.
 const PSEUDO_HEADER_PREFIXES: [char; 2] = ['@', ':'];
 
-/// Whether an alternative of a rule is about calls in the mesh to this port.
+/// Whether an alternative of a rule is about the traffic of this parent.
 pub(super) fn applies(alternative: &Field<'_>, parent: &RouteParent) -> bool {
     alternative.get("name").accept();
     alternative.get("statPrefix").accept();
     let port = alternative.get("port").integer::<u16>().filter(|port| *port > 0);
     if port.is_some() && parent.port.is_none() {
-        alternative.get("port").fail_for_missing_service(&parent.service);
+        alternative.get("port").fail_for_missing_service(&parent.target);
     }
-    is_for_mesh(&alternative.get("gateways")) && port.is_none_or(|port| Some(port) == parent.port)
+    let gateways = alternative.get("gateways");
+    let is_for_parent = match parent.gateway() {
+        None => is_for_mesh(&gateways),
+        Some(own) => {
+            gateways.texts().is_empty()
+                || gateways.items().iter().any(|item| gateway_name(item) == Some((&own.namespace, &own.name)))
+        }
+    };
+    is_for_parent && port.is_none_or(|port| Some(port) == parent.port)
 }
 
 /// Whether all conditions of an alternative were read. Without one of them it would match too much.

@@ -14,7 +14,7 @@ pub(super) fn convert_tcp<'a>(output: &mut Output<'a>, rules: &[Field<'a>], pare
         let met = alternatives.iter().filter(|it| applies(it, parent) && is_complete(it, false));
         if met.count() > 0 || alternatives.is_empty() {
             let backends = destinations(output, rule, parent);
-            return output.add_connection_route(rule, parent, &[], &backends);
+            return output.add_connection_route(rule, parent, parent.hostnames(), &backends);
         }
     }
 }

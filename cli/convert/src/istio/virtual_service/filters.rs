@@ -15,11 +15,12 @@ pub(super) fn redirect(field: &Field<'_>, parent: &RouteParent) -> Option<Value>
     let with_port = authority
         .and_then(|it| it.rsplit_once(':'))
         .and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    let scheme_port = if scheme == Some("https") { 443 } else { 80 };
+    let default_port = if parent.gateway().is_some_and(|gateway| gateway.is_https) { 443 } else { 80 };
+    let scheme_port = scheme.map_or(default_port, |scheme| if scheme == "https" { 443 } else { 80 });
     field.get("derivePort").accept_if(&["FROM_PROTOCOL_DEFAULT"]);
     let derived = parent.port.filter(|_| field.get("derivePort").accept_if(&["FROM_REQUEST_PORT"]));
     let stated = field.get("port").integer::<u16>().filter(|port| *port > 0).or(derived);
-    let request_port = parent.port.filter(|port| *port != 80);
+    let request_port = parent.port.filter(|port| *port != default_port);
     if authority.is_none()
         && stated == Some(scheme_port)
         && request_port.is_some_and(|port| port != scheme_port)

@@ -1,0 +1,89 @@
+//! Istio's Gateways, and the VirtualServices that bind to them.
+
+use super::*;
+
+const HTTP: &str = "{port: {number: 80, protocol: HTTP}, hosts: ['*']}";
+const TO_CART: &str = "route: [{destination: {host: cart}}]";
+
+fn gateway(servers: &str) -> String {
+    format!("Gateway edge/public {{selector: {{istio: ingressgateway}}, servers: [{servers}]}}")
+}
+
+fn bound(fields: &str) -> String {
+    format!("VirtualService web {{gateways: [edge/public], {fields}}}")
+}
+
+fn names(conversion: &Conversion) -> Vec<&str> {
+    conversion.objects.iter().filter_map(|object| object["metadata"]["name"].as_str()).collect()
+}
+
+#[test]
+fn routes_bind_to_the_listeners_of_their_hosts_and_never_to_a_redirecting_one() {
+    let result = converted(&[
+        &gateway(
+            "{port: {number: 80, protocol: HTTP}, hosts: ['*'], tls: {httpsRedirect: true}}, \
+             {port: {number: 443, protocol: HTTPS}, hosts: ['shop/*.a.test', ./b.test], tls: {mode: SIMPLE, credentialName: tls}}",
+        ),
+        &bound(&format!(
+            "hosts: [www.a.test, b.test], http: [{{match: [{{gateways: [mesh]}}, {{port: 80}}], {TO_CART}}}, {{redirect: {{authority: c.test}}}}]"
+        )),
+    ]);
+    result.assert_findings(&["spec.selector", "spec.servers[1].tls.credentialName"]);
+    assert_eq!(names(&result), ["public", "public-https-redirect", "web-public-443"]);
+    let listener = "{name: https-443, port: 443, protocol: HTTPS, hostname: '*.a.test', tls: {mode: Terminate, certificateRefs: [{name: tls}]}, \
+        allowedRoutes: {namespaces: {from: Selector, selector: {matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: [shop]}]}}}}";
+    assert_eq!(result.spec("Gateway", "public")["listeners"][1], yaml(listener));
+    let route = "{parentRefs: [{kind: Gateway, namespace: edge, name: public, sectionName: https-443}], hostnames: [www.a.test], \
+        rules: [{filters: [{type: RequestRedirect, requestRedirect: {hostname: c.test, port: 443, statusCode: 301}}]}]}";
+    assert_eq!(*result.spec("HTTPRoute", "web-public-443"), yaml(route));
+}
+
+#[test]
+fn connections_get_tls_and_tcp_routes() {
+    let result = converted(&[
+        &gateway(
+            "{port: {number: 1, protocol: TCP}, hosts: [a.test]}, {port: {number: 2, protocol: HTTPS}, hosts: ['*'], tls: {mode: PASSTHROUGH}}, \
+             {port: {number: 3, protocol: TLS}, hosts: [c.test], tls: {mode: SIMPLE, credentialName: tls}}",
+        ),
+        &bound(&format!(
+            "hosts: ['*'], tcp: [{{{TO_CART}}}], tls: [{{match: [{{sniHosts: [b.test]}}], {TO_CART}}}]"
+        )),
+    ]);
+    assert_eq!(result.spec("TCPRoute", "web-public-1")["hostnames"], Value::Null);
+    assert_eq!(result.spec("TLSRoute", "web-public-2")["hostnames"], yaml("[b.test]"));
+    assert_eq!(result.spec("TLSRoute", "web-public-3")["hostnames"], yaml("[c.test]"));
+}
+
+#[test]
+fn a_subset_behind_a_gateway_gets_its_own_policy() {
+    let result = converted(&[
+        &gateway(HTTP),
+        &bound("hosts: ['*'], http: [{route: [{destination: {host: cart, subset: v2}}]}]"),
+        "DestinationRule cart {host: cart, subsets: [{name: v2, labels: {v: two}}], trafficPolicy: {connectionPool: {http: {http2MaxRequests: 5}}}}",
+    ]);
+    assert_eq!(result.spec("TrafficPolicy", "cart-v2")["circuitBreaker"]["maxRequests"], 5);
+}
+
+#[test]
+fn nothing_becomes_public_that_istio_restricts() {
+    let open = bound(&format!("hosts: ['*'], http: [{{{TO_CART}}}]"));
+    for restricted in [
+        gateway(
+            "{port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: MUTUAL, credentialName: tls}}",
+        ),
+        gateway(&HTTP.replace("hosts", "bind: 127.0.0.1, hosts")),
+        gateway(HTTP).replace("ingress", "egress"),
+    ] {
+        assert!(converted(&[&restricted, &open]).objects.is_empty(), "{restricted}");
+    }
+    let refusing =
+        open.replace("route:", "fault: {abort: {httpStatus: 403, percentage: {value: 100}}}, route:");
+    assert_eq!(names(&converted(&[&gateway(HTTP), &refusing])), ["public"]);
+    for (policy, widens) in
+        [("istio-system/p {}", true), ("shop/p {selector: {matchLabels: {app: cart}}}", false)]
+    {
+        let result = converted(&[&gateway(HTTP), &format!("AuthorizationPolicy {policy}")]);
+        let mut own = result.findings.iter().filter(|finding| finding.object == "Gateway edge/public");
+        assert_eq!(own.any(|finding| finding.severity == Severity::Widening), widens, "{policy}");
+    }
+}
