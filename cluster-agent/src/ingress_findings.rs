@@ -1,5 +1,8 @@
 //! Findings about Gateways: their conditions and those of their routes, their certificates, and whether they have a proxy.
 
+#[cfg(test)]
+pub(crate) mod tests;
+
 use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
 use sealane_agent_ingress::output::{
     Certificate, CertifiedKey, ObjectStatus, TranslatedGateway, Translation,
@@ -28,6 +31,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 const NO_PROXY_GRACE_PERIOD_MS: u64 = 30_000;
 /// The longest warning before a certificate expires.
 const MAX_EXPIRY_WARNING_MS: u64 = 21 * 24 * 3_600_000;
+/// The reasons with which a Gateway only repeats the conditions of its listeners.
+const LISTENER_REASONS: [&str; 2] = ["ListenersNotValid", "ListenersNotResolved"];
 
 /// Publishes the findings until it is dropped.
 pub(crate) async fn watch_gateways(
@@ -162,7 +167,7 @@ fn status_findings(kind: IngressKind, name: &ObjectName, status: &ObjectStatus) 
         status.conditions.iter().chain(status.ancestors.iter().flat_map(|ancestor| &ancestor.conditions));
     let own = own.filter(|condition| {
         condition.kind != "Programmed"
-            && (condition.reason != "ListenersNotValid" || status.listeners.is_empty())
+            && (!LISTENER_REASONS.contains(&condition.reason) || status.listeners.is_empty())
     });
     let mut findings = Vec::new();
     if let Some(fault) = main_fault(own) {

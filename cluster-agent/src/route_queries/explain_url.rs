@@ -1,5 +1,8 @@
 //! Explains what this cluster's Gateways do with an outside client's request. The proxies' own router decides. Pure.
 
+#[cfg(test)]
+mod tests;
+
 use super::access::describe;
 use super::explain::{fault_notes, match_port};
 use super::shares::TrafficModel;

@@ -1,0 +1,98 @@
+//! Tests the findings on real translations.
+
+use super::*;
+use sealane_agent_ingress::inputs::{IngressNamespaces, IngressOptions};
+use sealane_agent_model::index::{ClusterIndex, IndexChange, IndexedObject};
+use sealane_agent_model::ingress::IngressStateBuilder;
+use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_route::kind::ObjectKind;
+use serde_json::json;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// The Gateway `shop/public`, which lacks its Secret. The route `api` lacks its backend, and `stray` its listener.
+pub(crate) fn translation() -> Translation {
+    let gateway = json!({"metadata": {"namespace": "shop", "name": "public"}, "spec": {"gatewayClassName": "sealane", "listeners": [
+        {"name": "http", "port": 80, "protocol": "HTTP"},
+        {"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "tls"}]}},
+    ]}});
+    let mut index = ClusterIndex::default();
+    index.apply(IndexChange::Put(IndexedObject::of_ingress(IngressKind::Gateway, &gateway).unwrap()));
+    let redirect = json!({"filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]});
+    let api = json!({"matches": [{"path": {"value": "/api"}}], "backendRefs": [{"name": "api", "port": 80}]});
+    for (name, listener, host, rule) in [
+        ("api", "http", "a.test", &api),
+        ("rest", "http", "*.test", &redirect),
+        ("stray", "htp", "a.test", &redirect),
+    ] {
+        let metadata = serde_json::from_value(json!({"namespace": "shop", "name": name})).unwrap();
+        let spec = json!({"parentRefs": [{"name": "public", "sectionName": listener}], "hostnames": [host], "rules": [rule]});
+        index.apply(IndexChange::Put(
+            IndexedObject::of_route(ObjectKind::HttpRoute, &metadata, &spec, None).unwrap().unwrap(),
+        ));
+    }
+    let mut builder =
+        IngressStateBuilder::new(IngressOptions { namespaces: IngressNamespaces::All, own_namespace: None });
+    builder.update(&index, &SharedProxyConfig::default()).unwrap().translation.clone()
+}
+
+#[test]
+fn each_fault_gives_one_finding() {
+    let translation = translation();
+    let mut all =
+        vec![ConfigFinding::new(FindingKind::MissingBackend, &"HTTPRoute shop/api", "in the mesh", "", "")];
+    assert_eq!(route_findings(&translation).len(), 2);
+    merge(&mut all, object_findings(&translation).chain(route_findings(&translation)));
+    assert_eq!(
+        Vec::from_iter(all.iter().map(|found| format!(
+            "{} {} {}",
+            found.kind.as_str(),
+            found.object,
+            found.field
+        ))),
+        [
+            "missing-backend HTTPRoute shop/api in the mesh",
+            "not-serving Gateway shop/public the listener https",
+            "not-accepted HTTPRoute shop/stray spec"
+        ]
+    );
+}
+
+#[test]
+fn a_proxy_has_time_to_start_and_to_reconnect() {
+    let (translation, mut unserved) = (translation(), UnservedGateways::default());
+    for (seconds, proxy, expected) in [(0, "other", 0), (30, "other", 1), (31, "public", 0), (90, "other", 0)]
+    {
+        let connected = [format!("shop/sealane-ingress-{proxy}")].into();
+        assert_eq!(
+            unserved.update(&translation, &connected, seconds * 1_000).len(),
+            expected,
+            "after {seconds} s"
+        );
+    }
+}
+
+#[test]
+fn a_certificate_is_reported_only_after_its_renewal_is_due() {
+    let (expired, expiring) = (Some(FindingKind::CertificateExpired), Some(FindingKind::CertificateExpiring));
+    let gateway = ObjectName { namespace: "shop".to_owned(), name: "public".to_owned() };
+    for (lifetime, left, expected) in [
+        (90, 29, None),
+        (90, 20, expiring),
+        (90, 0, expired),
+        (90, 91, expired),
+        (6, 2, None),
+        (6, 1, expiring),
+        (365, 30, None),
+    ] {
+        let before_end = |days: u64| Millis((1_000 - days) * DAY_MS);
+        let key = CertifiedKey {
+            chain: Vec::new(),
+            key: Vec::new().into(),
+            not_before: before_end(lifetime),
+            not_after: before_end(0),
+        };
+        let found = certificate_finding(&gateway, "shop/tls", &key, before_end(left));
+        assert_eq!(found.map(|found| found.kind), expected, "{left} of {lifetime} days");
+    }
+}
