@@ -120,7 +120,7 @@ fn workload(
 }
 
 fn namespace_refusal(resolver: Resolver<'_>, namespace: &str) -> Option<Cause> {
-    if resolver.options.own_namespace.as_ref().is_some_and(|own| own.as_str() == namespace) {
+    if resolver.is_own_namespace(namespace) {
         return Some(
             Reason::NotAllowed
                 .because("A Gateway cannot be in the agent's own namespace: move it to another one"),

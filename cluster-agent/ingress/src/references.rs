@@ -81,6 +81,10 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    pub(crate) fn is_own_namespace(self, namespace: &str) -> bool {
+        self.options.own_namespace.as_ref().is_some_and(|own| own.as_str() == namespace)
+    }
+
     /// Whether `owner` admits objects from a namespace. Without `from`, it admits only its own.
     pub(crate) fn admits(self, owner: &IngressObject, allowed: &AllowedNamespaces, namespace: &str) -> bool {
         match allowed.from.unwrap_or(FromNamespaces::Same) {
@@ -113,7 +117,11 @@ impl<'a> Resolver<'a> {
             to_kind: kind,
             to: &name,
         };
-        let needs_grant = from.kind != IngressKind::GatewayClass && name.namespace != from.name.namespace;
+        // Only a cluster's administrator writes a class, so it may also read the agent's own namespace.
+        let is_class = from.kind == IngressKind::GatewayClass;
+        let is_watched = self.is_ingress_namespace(&name.namespace)
+            || (is_class && self.is_own_namespace(&name.namespace));
+        let needs_grant = !is_class && name.namespace != from.name.namespace;
         if !matches!(reference.group.as_str(), "" | "core")
             || reference.kind.as_deref().unwrap_or(kind) != kind
         {
@@ -122,7 +130,7 @@ impl<'a> Resolver<'a> {
             Err(ReferenceError::NoNamespace(name))
         } else if needs_grant && !self.facts.is_granted(crossing) {
             Err(ReferenceError::NotPermitted { kind, name })
-        } else if !self.is_ingress_namespace(&name.namespace) {
+        } else if !is_watched {
             Err(ReferenceError::NotWatched { kind, name })
         } else {
             Ok(name)

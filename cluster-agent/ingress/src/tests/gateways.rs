@@ -76,6 +76,8 @@ fn on_kubernetes_a_gateway_needs_our_class_and_an_enabled_namespace() {
 #[test]
 fn parameters_override_those_of_the_class_field_by_field() {
     let mut cluster = Cluster::new(HTTP, PARAMETERS);
+    cluster.options.namespaces = IngressNamespaces::Listed([Namespace::parse("shop").unwrap()].into());
+    cluster.options.own_namespace = Namespace::parse("infra").ok();
     let class = "controllerName: sealane.dev/ingress, parametersRef: {name: defaults, namespace: infra}";
     cluster.set_spec(IngressKind::GatewayClass, "sealane", class);
     let defaults = "{replicas: 3, proxy: {maxStreams: 7, maxConnections: 8}}";
