@@ -316,7 +316,11 @@ impl ConfigService {
         let is_gateway = matches!(proxy.role, ProxyConfigRole::Gateway);
         let (role, pod) = (proxy.role.name(), proxy.role.pod().map(tracing::field::display));
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, %role, pod, "proxy connected");
-        let process = format!("{} {}", proxy.spiffe_id, proxy.inbound_address);
+        // The proxies of a Gateway share an identity, and have no inbound address.
+        let process = match proxy.role.pod().filter(|_| proxy.inbound_address.is_empty()) {
+            Some(pod) => format!("{} {pod}", proxy.spiffe_id),
+            None => format!("{} {}", proxy.spiffe_id, proxy.inbound_address),
+        };
         self.connection_stats.connected(proxy.id, &process);
         if is_gateway {
             // Ignore a send error: the receiver is dropped only when the agent stops.
@@ -411,14 +415,10 @@ impl ConfigService {
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
             let local = self.local_calls_delta(proxy, &now);
             let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
+            let has_items = !upserts.is_empty() || !deletes.is_empty() || ingress.is_some();
             // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
             // These deltas are rate limited.
-            let has_changes = sent.is_none()
-                || !upserts.is_empty()
-                || !deletes.is_empty()
-                || settings_changed
-                || ingress.is_some()
-                || proxy.key_sets.is_behind();
+            let has_changes = sent.is_none() || has_items || settings_changed || proxy.key_sets.is_behind();
             if has_changes || (sent != Some(now.revision) && last.elapsed() >= REVISION_UPDATE_INTERVAL) {
                 (version, last) = (version + 1, Instant::now());
                 self.proxies.sent(proxy.id, version);
@@ -435,12 +435,7 @@ impl ConfigService {
                 };
                 pod_access.extend(&mut delta);
                 authorizers.extend(&mut delta, &mut last_sent, &now);
-                if let Some(subscriber) = &proxy.subscriber {
-                    subscriber.extend(&mut delta, local);
-                }
-                proxy.downgrade(&mut delta);
-                proxy.key_sets.extend(&mut delta, &self.index);
-                ingress::check_size(&delta)?;
+                self.finish_delta(proxy, &mut delta, local)?;
                 permit.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);
             } else {
@@ -463,6 +458,21 @@ impl ConfigService {
                 () = sender.closed() => return Ok(()),
             }
         }
+    }
+
+    /// Adds the local destinations and the key sets to a delta, and fits it to what the proxy can read.
+    fn finish_delta(
+        &self,
+        proxy: &ConnectedProxy,
+        delta: &mut wire::ProxyDelta,
+        local: LocalCallsDelta,
+    ) -> Result<(), Refusal> {
+        if let Some(subscriber) = &proxy.subscriber {
+            subscriber.extend(delta, local);
+        }
+        proxy.downgrade(delta);
+        proxy.key_sets.extend(delta, &self.index);
+        ingress::check_size(delta)
     }
 
     /// Fails if a proxy has lost the right to its role, or is no longer at the locality that it was told.

@@ -49,10 +49,13 @@ impl IngressState {
         if self.translation.gateways.contains_key(gateway) {
             return None;
         }
-        let has_invalid_spec = self.objects.get(IngressKind::Gateway, gateway)?.error().is_some();
         let status = self.translation.statuses.get(&(IngressKind::Gateway, gateway.clone()))?;
-        let mut failed = status.conditions.iter().filter(|condition| !condition.is_true);
-        let cause = failed.find(|condition| has_invalid_spec || condition.reason == "InvalidParameters")?;
+        // A Gateway that may no longer run in its namespace must stop serving.
+        let cause = status
+            .conditions
+            .iter()
+            .find(|condition| !condition.is_true)
+            .filter(|cause| cause.reason != "NotAllowed")?;
         Some(GatewayUnavailable::Invalid(gateway.clone(), cause.message.clone()))
     }
 }
