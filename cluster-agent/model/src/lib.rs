@@ -27,7 +27,6 @@ pub mod routing;
 pub mod sent_routes;
 pub mod shared_map;
 mod status_entries;
-mod status_entries;
 pub mod timestamp;
 pub mod token_keys;
 pub mod truncated_list;

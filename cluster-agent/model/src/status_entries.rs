@@ -33,6 +33,22 @@ impl ConditionStamp {
         };
         conditions.iter().map(stamp).collect()
     }
+
+    /// Replaces a controller's entries in a route's list `status.parents`.
+    pub(crate) fn parents(
+        self,
+        controller: &str,
+        desired: Vec<(&Value, Vec<RouteCondition>)>,
+        stored: &Value,
+    ) -> Value {
+        Value::Array(merge_entries(
+            stored,
+            desired,
+            |old| old["controllerName"] == controller,
+            |(reference, _), old| **reference == old["parentRef"],
+            |(reference, conditions), old| json!({"parentRef": reference, "controllerName": controller, "conditions": self.apply(&conditions, old)}),
+        ))
+    }
 }
 
 /// Replaces our entries in the list `stored` with `desired`. `render` gets the stored entry that it replaces, or null.

@@ -11,7 +11,7 @@ use super::{ReceivedEffect, RouteTables};
 use crate::index::StoredStatus;
 use crate::ingress::IngressState;
 use crate::shared_map;
-use crate::status_entries::StatusStamp;
+use crate::status_entries::ConditionStamp;
 use sealane_agent_ingress::inputs::CONTROLLER_NAME as INGRESS_CONTROLLER;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
@@ -140,6 +140,7 @@ impl RouteStatuses {
         self.tables
             .objects()
             .stored_status(key)
+            .map(Arc::as_ref)
             .or_else(|| self.ingress.as_ref()?.routes.get(key)?.stored.as_ref())
     }
 
@@ -196,22 +197,18 @@ impl RouteStatuses {
         let generation = translated.map_or(0, |status| status.generation);
         let parents = translated.into_iter().flat_map(|status| &status.parents);
         let parents = parents.map(|parent| (&parent.reference, parent.conditions.clone())).collect();
-        let stamp = StatusStamp { controller: INGRESS_CONTROLLER, generation, now };
+        let stamp = ConditionStamp { generation, now };
         let before = match mesh {
             Some(mut status) => status["parents"].take(),
-            None => StatusStamp { controller: CONTROLLER_NAME, ..stamp }.entries(
-                "parentRef",
-                Vec::new(),
-                &before["parents"],
-            ),
+            None => stamp.parents(CONTROLLER_NAME, Vec::new(), &before["parents"]),
         };
-        Some(json!({"parents": stamp.entries("parentRef", parents, &before)}))
+        Some(json!({"parents": stamp.parents(INGRESS_CONTROLLER, parents, &before)}))
     }
 
     /// [`Self::status`] without a change to the entries for Gateways.
     fn mesh_status(&self, key: &ObjectKey, before: &Value, now: Millis) -> Option<Value> {
         let object = self.tables.objects().get(key)?;
-        let stamp = StatusStamp { controller: CONTROLLER_NAME, generation: object.meta.generation, now };
+        let stamp = ConditionStamp { generation: object.meta.generation, now };
         let mut parents = self.conditions(object);
         if key.kind == ObjectKind::TrafficPolicy {
             let conditions = match (parents.pop(), &object.content) {
@@ -219,10 +216,10 @@ impl RouteStatuses {
                 (None, Err(error)) => vec![RouteReason::UnsupportedValue.rejected(error)],
                 (None, Ok(_)) => Vec::from_iter(self.tables.objects().gateway_policy_condition(object)),
             };
-            return Some(json!({"conditions": stamp.conditions(conditions, before)}));
+            return Some(json!({"conditions": stamp.apply(&conditions, before)}));
         }
         let parents = parents.into_iter().map(|(parent, conditions)| (&parent.written, conditions)).collect();
-        Some(json!({"parents": stamp.entries("parentRef", parents, &before["parents"])}))
+        Some(json!({"parents": stamp.parents(CONTROLLER_NAME, parents, &before["parents"])}))
     }
 
     /// The findings about the cluster's own objects, and about those that it received.
