@@ -197,6 +197,11 @@ sections:
         kind: annotation
         objects: Pod
         values: "`true`"
+      - name: ingress
+        kind: label
+        objects: a Gateway's Pod, Deployment, Service and ServiceAccount
+        values: the Deployment's name
+        description: Selects the pods of one Gateway.
       - name: drain-seconds
         kind: label
         objects: gateway Pod
