@@ -8,6 +8,8 @@ use sealane_demo::harness::ingress::{self, HEALTH_PORT, HOST, HTTP_PORT, HTTPS_P
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalPodSpec, wait};
 use sealane_lab::fixtures::canary::{export_versions, open_meter};
 use sealane_lab::{WAIT_TIMEOUT, in_lab};
+use sealane_trust::pem::encode_certificates;
+use std::path::Path;
 
 /// Its name sorts before that of the Gateway's first route, so it wins.
 const CANARY: &str = "apiVersion: gateway.networking.k8s.io/v1
@@ -31,6 +33,27 @@ async fn wait_for_output(federation: &LocalFederation, command: &[&str], text: &
     })
     .await
     .map(drop)
+}
+
+async fn commands_see_the_gateway(
+    federation: &LocalFederation,
+    gateway: &LocalIngress,
+    ca_file: &Path,
+) -> Result<()> {
+    let (url, address) = (format!("https://{HOST}:{HTTPS_PORT}/"), gateway.socket(HTTPS_PORT).to_string());
+    federation.sealane(&["wait", "httproute/shop/canary", "httproute/shop/public"]).await?;
+    wait_for_output(federation, &["explain", &url], "HTTPRoute shop/canary rules[0] matches").await?;
+    wait_for_output(federation, &["routes"], "Gateway shop/public").await?;
+    wait_for_output(federation, &["history"], "HTTPRoute shop/public").await?;
+    std::fs::write(ca_file, encode_certificates(std::slice::from_ref(&gateway.certificate)))?;
+    let ca_file = ca_file.to_string_lossy();
+    let check = async |url: &str| {
+        federation.sealane(&["check", url, "--address", &address, "--ca-file", &ca_file]).await
+    };
+    let passed = check(&url).await?;
+    ensure!(passed.contains("got 200 OK"), "{passed}");
+    ensure!(check(&url.replace(HOST, "other.test")).await.is_err(), "the certificate lacks this name");
+    Ok(())
 }
 
 #[test]
@@ -57,8 +80,7 @@ fn a_gateway_follows_its_routes_and_certificates() {
         wait::until_true("the new certificate is served", WAIT_TIMEOUT, is_renewed).await?;
         ensure!(responder(&mut open).await? == "west/cart-v2", "the open connection still works");
 
-        let url = format!("https://{HOST}:{HTTPS_PORT}/");
-        wait_for_output(&federation, &["explain", &url], "shop/canary").await?;
+        commands_see_the_gateway(&federation, &gateway, &lab.path().join("ca.crt")).await?;
         east.apply(ingress::SECRET_MANIFEST, &ingress::secret("truncated", "truncated"))?;
         wait_for_output(&federation, &["status"], "shop/shop-tls").await?;
         gateway.connect().await.context("a bad renewal keeps the last good certificate")?;

@@ -31,7 +31,7 @@ const ADMIN_PORT: u16 = 15_100;
 pub struct LocalIngress {
     address: Ipv4Addr,
     /// The latest certificate. It is self-signed, and the only one that [`Self::connect`] trusts.
-    certificate: CertificateDer<'static>,
+    pub certificate: CertificateDer<'static>,
     /// The proxy's process, while it runs.
     pub proxy: Option<ChildProcess>,
 }

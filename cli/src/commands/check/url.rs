@@ -182,7 +182,7 @@ fn describe_headers(headers: &HeaderMap) -> String {
 /// `is_conditional` says whether a policy admits only some clients.
 fn judge_status(status: StatusCode, is_conditional: bool) -> (CheckOutcome, &'static str) {
     match status.as_u16() {
-        ..400 => (CheckOutcome::Passed, ""),
+        ..=399 => (CheckOutcome::Passed, ""),
         401 | 403 if is_conditional => (
             CheckOutcome::Warning,
             "an AccessPolicy admits only some clients, so the application was not tested",

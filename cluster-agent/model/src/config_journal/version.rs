@@ -118,7 +118,8 @@ impl ObjectVersion {
             return index.services_matching(&key, &selector).into_iter().take(MAX_CHANGED_SERVICES).collect();
         }
         let parents = items(&spec["parentRefs"]).filter(|parent| is_mesh_parent(parent));
-        parents.chain([&spec["targetRef"]]).filter_map(|parent| self.resolve(parent)).collect()
+        let target = Some(&spec["targetRef"]).filter(|target| target["kind"] != "Gateway");
+        parents.chain(target).filter_map(|parent| self.resolve(parent)).collect()
     }
 
     /// The backends and mirrors.

@@ -7,6 +7,7 @@ use crate::components::HealthLevel;
 use crate::health::{RequestTotals, ServiceHealth};
 use sealane_api::Problem;
 use sealane_api::requests::RequestRow;
+use sealane_diagnostics::problem::is_ingress_workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A graph with more nodes folds its namespaces.
@@ -249,6 +250,10 @@ fn request_paths<'a>(rows: &'a [RequestRow]) -> Vec<RequestPath<'a>> {
             .as_deref()
             .or_else(|| only?.first().copied())
             .map_or(workload, NodeKey::service);
+        // The requests that an ingress answers itself end at its own node.
+        if is_ingress_workload(dialled) && dialled == workload.name {
+            return Some(RequestPath { row, nodes: [caller; 3] });
+        }
         Some(RequestPath { row, nodes: [caller, NodeKey::service(dialled), NodeKey::service(backend)] })
     };
     rows.iter().filter_map(path).collect()
