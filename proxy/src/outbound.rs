@@ -11,6 +11,7 @@
 //!
 //! A gateway forwards the connections of pods without a proxy as a sidecar does, but with delegated certificates.
 
+mod backend_tls;
 pub(crate) mod call;
 pub(crate) mod capture;
 mod connect;
@@ -215,6 +216,9 @@ async fn relay_upstream(
     connection: &ConnectionGuard,
     opening: &mut ReplayBuffer,
 ) -> Result<(), RelayFailure> {
+    if let Some(tls) = call.backend_tls {
+        upstream = Box::pin(backend_tls::handshake(upstream, tls)).await?;
+    }
     let traffic = connection.traffic();
     let migration = upstream.migration_requests(context);
     let on_accepted = || record_success(choice, connection);

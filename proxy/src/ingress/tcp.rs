@@ -1,14 +1,14 @@
 //! The connections of TCPRoutes and TLSRoutes. They reach their backend as a sidecar's opaque connections do.
 
 use super::access::ConnectionAccess;
-use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
 use crate::io::relay::app_stream::AppStream;
-use crate::outbound::connection_route::{ConnectionRoute, ConnectionRouteError, route_to_backend};
+use crate::outbound::call::OutboundCall;
+use crate::outbound::connection_route::route_to_backend;
 use crate::outbound::{endpoint_watch, proxy_opaque};
 use crate::telemetry::connections::RevocationReason;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
@@ -76,15 +76,16 @@ impl TcpRelay {
         let snapshot = context.current.load();
         let service = self.backend.service().or(snapshot.ingress.as_ref().map(|ingress| &ingress.service));
         let connection = context.connections.begin(TrafficDirection::Outbound, service, self.from);
-        let route = match self.route(&snapshot) {
+        let route = match route_to_backend(&snapshot, &self.backend, self.from.ip()) {
             Ok(route) => route,
             Err(error) => {
                 return connection.fail(ConnectionResult::Refused, error.to_string(), &[error.to_failure()]);
             }
         };
         drop(snapshot);
-        let (mut replay, call, revocation) =
-            (ReplayBuffer::with_first_bytes(first_bytes), route.call(), connection.revoked());
+        let backend_tls = route.port.backend_tls.as_deref().filter(|_| !self.is_passthrough);
+        let call = OutboundCall { backend_tls, ..route.call() };
+        let (mut replay, revocation) = (ReplayBuffer::with_first_bytes(first_bytes), connection.revoked());
         // Revoke instead of dropping the relay, so that the backend gets a reset too.
         let enforcing = async {
             self.access.wait_revoked(context).await;
@@ -92,13 +93,5 @@ impl TcpRelay {
             std::future::pending::<Infallible>().await
         };
         let Ok(()) = until(proxy_opaque(context, client, &mut replay, &call, connection), enforcing).await;
-    }
-
-    fn route(&self, snapshot: &ConfigSnapshot) -> Result<ConnectionRoute, ConnectionRouteError> {
-        let route = route_to_backend(snapshot, &self.backend, self.from.ip())?;
-        if route.port.backend_tls.is_some() && !self.is_passthrough {
-            return Err(ConnectionRouteError::BackendTls);
-        }
-        Ok(route)
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct OutboundCall<'a> {
     pub(crate) delegated: Option<DelegatedCaller>,
     /// Set for a test call, which ejects nothing.
     pub(crate) test: Option<&'a TestCallObserver>,
+    /// The TLS that an ingress adds to an opaque connection.
+    pub(crate) backend_tls: Option<&'a tls::backend::BackendTlsClient>,
 }
 
 /// How a connection with affinity picks its candidate.

@@ -42,7 +42,7 @@ impl ConnectionRoute {
     /// The call under the proxy's own identity.
     pub(crate) fn call(&self) -> OutboundCall<'_> {
         let client = self.affinity_hash.map(|hash| CallAffinity::at_port(&self.port, hash));
-        OutboundCall { choices: &self.port.choices, client, delegated: None, test: None }
+        OutboundCall { choices: &self.port.choices, client, delegated: None, test: None, backend_tls: None }
     }
 }
 
@@ -61,8 +61,6 @@ pub(crate) enum ConnectionRouteError {
     Backend(#[from] RouteBackendError),
     #[error(transparent)]
     IngressBackend(#[from] BackendError),
-    #[error("the backend has a BackendTLSPolicy, which only HTTPRoutes and GRPCRoutes support")]
-    BackendTls,
 }
 
 impl ConnectionRouteError {

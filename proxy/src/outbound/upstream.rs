@@ -44,6 +44,8 @@ pub(super) enum Upstream {
     Multiplexed(Box<MigratableStream<ClientStream>>),
     /// A connection without TLS to an endpoint that is not meshed.
     Plaintext(Box<PlaintextStream>),
+    /// One of the others, with the TLS of a BackendTLSPolicy inside.
+    BackendTls(Box<tokio_rustls::client::TlsStream<Upstream>>),
 }
 
 /// An open upstream, and the peer that it reached.
@@ -378,7 +380,7 @@ impl Upstream {
         match self {
             // A dedicated connection is already accepted: the peer finishes the TLS handshake only after its application has
             // accepted.
-            Upstream::Dedicated(_) | Upstream::Plaintext(_) => Ok(()),
+            Upstream::Dedicated(_) | Upstream::Plaintext(_) | Upstream::BackendTls(_) => Ok(()),
             Upstream::Multiplexed(tunnel) => poll_fn(|cx| tunnel.poll_accepted(cx)).await,
         }
     }
@@ -388,6 +390,7 @@ impl Upstream {
         match self {
             Upstream::Dedicated(_) | Upstream::Plaintext(_) => None,
             Upstream::Multiplexed(stream) => stream.session(),
+            Upstream::BackendTls(stream) => stream.get_ref().0.session(),
         }
     }
 
@@ -399,6 +402,7 @@ impl Upstream {
     ) -> Option<Receiver<Box<MigrationRequest<ClientStream>>>> {
         match self {
             Upstream::Dedicated(_) | Upstream::Plaintext(_) => None,
+            Upstream::BackendTls(stream) => stream.get_mut().0.migration_requests(context),
             Upstream::Multiplexed(stream) => {
                 Some(stream.enable_migration(context.metrics.sessions.stream(TrafficDirection::Outbound)))
             }
@@ -411,6 +415,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.descriptor(),
             Upstream::Plaintext(stream) => stream.descriptor(),
+            Upstream::BackendTls(stream) => stream.get_ref().0.descriptor(),
             Upstream::Multiplexed(tunnel) => tunnel.descriptor(),
         }
     }
@@ -419,6 +424,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.is_accepted(),
             Upstream::Plaintext(stream) => stream.is_accepted(),
+            Upstream::BackendTls(stream) => stream.get_ref().0.is_accepted(),
             Upstream::Multiplexed(tunnel) => tunnel.is_accepted(),
         }
     }
@@ -427,6 +433,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.allows_early_data(),
             Upstream::Plaintext(stream) => stream.allows_early_data(),
+            Upstream::BackendTls(stream) => stream.get_ref().0.allows_early_data(),
             Upstream::Multiplexed(tunnel) => tunnel.allows_early_data(),
         }
     }
@@ -435,6 +442,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.poll_idle(is_blocked, cx),
             Upstream::Plaintext(stream) => stream.poll_idle(is_blocked, cx),
+            Upstream::BackendTls(stream) => stream.get_mut().0.poll_idle(is_blocked, cx),
             Upstream::Multiplexed(tunnel) => tunnel.poll_idle(is_blocked, cx),
         }
     }
@@ -443,6 +451,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.poll_sent(cx),
             Upstream::Plaintext(stream) => stream.poll_sent(cx),
+            Upstream::BackendTls(stream) => stream.get_mut().0.poll_sent(cx),
             Upstream::Multiplexed(tunnel) => tunnel.poll_sent(cx),
         }
     }
@@ -451,6 +460,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.ping(),
             Upstream::Plaintext(stream) => stream.ping(),
+            Upstream::BackendTls(stream) => stream.get_mut().0.ping(),
             Upstream::Multiplexed(tunnel) => tunnel.ping(),
         }
     }
@@ -459,6 +469,7 @@ impl PeerStream for Upstream {
         match self {
             Upstream::Dedicated(stream) => stream.abort(),
             Upstream::Plaintext(stream) => stream.abort(),
+            Upstream::BackendTls(stream) => stream.get_mut().0.abort(),
             Upstream::Multiplexed(tunnel) => tunnel.abort(),
         }
     }
@@ -469,6 +480,7 @@ impl AsyncRead for Upstream {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_read(cx, into),
             Upstream::Plaintext(stream) => Pin::new(stream).poll_read(cx, into),
+            Upstream::BackendTls(stream) => Pin::new(stream).poll_read(cx, into),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_read(cx, into),
         }
     }
@@ -479,6 +491,7 @@ impl AsyncBufRead for Upstream {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_fill_buf(cx),
             Upstream::Plaintext(stream) => Pin::new(stream).poll_fill_buf(cx),
+            Upstream::BackendTls(stream) => Pin::new(stream).poll_fill_buf(cx),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_fill_buf(cx),
         }
     }
@@ -487,6 +500,7 @@ impl AsyncBufRead for Upstream {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).consume(n),
             Upstream::Plaintext(stream) => Pin::new(stream).consume(n),
+            Upstream::BackendTls(stream) => Pin::new(stream).consume(n),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).consume(n),
         }
     }
@@ -497,6 +511,7 @@ impl AsyncWrite for Upstream {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_write(cx, bytes),
             Upstream::Plaintext(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Upstream::BackendTls(stream) => Pin::new(stream).poll_write(cx, bytes),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_write(cx, bytes),
         }
     }
@@ -505,6 +520,7 @@ impl AsyncWrite for Upstream {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_flush(cx),
             Upstream::Plaintext(stream) => Pin::new(stream).poll_flush(cx),
+            Upstream::BackendTls(stream) => Pin::new(stream).poll_flush(cx),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_flush(cx),
         }
     }
@@ -513,6 +529,7 @@ impl AsyncWrite for Upstream {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_shutdown(cx),
             Upstream::Plaintext(stream) => Pin::new(stream).poll_shutdown(cx),
+            Upstream::BackendTls(stream) => Pin::new(stream).poll_shutdown(cx),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_shutdown(cx),
         }
     }

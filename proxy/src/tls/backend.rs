@@ -30,6 +30,14 @@ pub(crate) enum BackendTlsError {
     Config(#[from] Error),
 }
 
+/// What a connection to a backend carries, which decides its ALPN.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum BackendProtocol {
+    Http1,
+    Http2,
+    Opaque,
+}
+
 /// A BackendTLSPolicy with the Gateway's client certificate.
 #[derive(Debug)]
 pub(crate) struct BackendTlsClient {
@@ -37,8 +45,8 @@ pub(crate) struct BackendTlsClient {
     certificate: Option<Arc<CertifiedKey>>,
     /// A hash of the policy and the certificate. Only requests with the same one share a connection.
     pub(crate) fingerprint: u64,
-    /// The configurations for HTTP/1 and HTTP/2. Each is built at its first use, because that may read the system's roots.
-    configs: [OnceCell<Result<Arc<ClientConfig>, BackendTlsError>>; 2],
+    /// The configuration for each protocol. Each is built at its first use, because that may read the system's roots.
+    configs: [OnceCell<Result<Arc<ClientConfig>, BackendTlsError>>; 3],
 }
 
 fn root_store(roots: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> {
@@ -63,16 +71,15 @@ impl BackendTlsClient {
     /// The configuration and the server name for a new connection.
     pub(crate) async fn handshake_settings(
         &self,
-        is_http2: bool,
+        protocol: BackendProtocol,
     ) -> Result<(Arc<ClientConfig>, ServerName<'static>), BackendTlsError> {
-        let config =
-            self.configs[usize::from(is_http2)].get_or_init(|| self.build(is_http2)).await.clone()?;
+        let config = self.configs[protocol as usize].get_or_init(|| self.build(protocol)).await.clone()?;
         let name =
             ServerName::try_from(self.policy.hostname.clone()).or(Err(BackendTlsError::InvalidHostname))?;
         Ok((config, name))
     }
 
-    async fn build(&self, is_http2: bool) -> Result<Arc<ClientConfig>, BackendTlsError> {
+    async fn build(&self, protocol: BackendProtocol) -> Result<Arc<ClientConfig>, BackendTlsError> {
         let BackendTls { roots, dns_names, uris, client_certificate, .. } = &self.policy;
         let roots = match roots {
             BackendRoots::Invalid => return Err(BackendTlsError::InvalidPolicy),
@@ -97,7 +104,11 @@ impl BackendTlsClient {
             (None, Some(secret)) => return Err(BackendTlsError::NoClientCertificate(secret.clone())),
             (None, None) => builder.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![if is_http2 { ALPN_H2 } else { ALPN_HTTP1 }.to_vec()];
+        config.alpn_protocols = match protocol {
+            BackendProtocol::Http1 => vec![ALPN_HTTP1.to_vec()],
+            BackendProtocol::Http2 => vec![ALPN_H2.to_vec()],
+            BackendProtocol::Opaque => Vec::new(),
+        };
         Ok(Arc::new(config))
     }
 }

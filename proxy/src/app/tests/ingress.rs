@@ -11,7 +11,7 @@ use fixture::*;
 use rustls::HandshakeKind::{self, Full, Resumed};
 use rustls::version::{TLS12, TLS13};
 use sealane_ingress::config::ListenerProtocol::{self, Tcp, TlsPassthrough, TlsTerminate};
-use sealane_ingress::config::{ClientValidation, Listener};
+use sealane_ingress::config::{BackendRoots, BackendTls, ClientValidation, Listener};
 use sealane_ingress::settings::IngressSettings;
 use std::io;
 use tokio_rustls::TlsConnector;
@@ -108,14 +108,31 @@ async fn a_session_ticket_never_replaces_a_client_certificate() {
 }
 
 #[tokio::test]
-async fn passthrough_forwards_the_whole_client_hello() {
+async fn tls_reaches_a_backend_by_passthrough_or_by_a_backend_tls_policy() {
     let (outer, inner, server) = (closed_address(), closed_address(), certificate("a.test"));
     let _backend =
         TestIngress::start(echo_gateway(vec![listener_at(inner, TlsTerminate, "a.test")], &[&server]).await)
             .await;
-    let listeners = vec![listener_at(outer, TlsPassthrough, "a.test")];
-    let _ingress = TestIngress::start(gateway_delta(listeners, IngressSettings::default(), inner)).await;
+    let plaintext = closed_address();
+    let delta = |hostname: &str| {
+        let listeners = vec![listener_at(outer, TlsPassthrough, "a.test"), listener_at(plaintext, Tcp, "")];
+        let mut delta = gateway_delta(listeners, IngressSettings::default(), inner);
+        let policy = BackendTls {
+            policy: "shop/cart".to_owned(),
+            hostname: "a.test".to_owned(),
+            roots: BackendRoots::Given(sealane_trust::pem::encode("CERTIFICATE", &server.chain[0])),
+            dns_names: vec![hostname.to_owned()],
+            uris: Vec::new(),
+            client_certificate: None,
+        };
+        delta.backends[0].tls.insert(80, serde_json::to_vec(&policy).unwrap());
+        delta
+    };
+    let mut ingress = TestIngress::start(delta("a.test")).await;
     assert_eq!(call(&client(&TLS13, &server, None), outer, "a.test").await, Some(Full));
+    assert_round_trip(plaintext).await;
+    ingress.change(delta("other.test")).await;
+    assert!(echo(&mut TcpStream::connect(plaintext).await.unwrap()).await.is_err());
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@
 use super::upstream::{self, ConnectRequest};
 use crate::io::tcp_stream::poll_read_filled;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
-use crate::tls::backend::BackendTlsClient;
+use crate::tls::backend::{BackendProtocol, BackendTlsClient};
 use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
 use std::fmt::Display;
 use std::io;
@@ -35,7 +35,8 @@ pub(super) async fn connect(
         ProxyError::new(ProxyErrorKind::Unavailable, &format!("{POLICY_KIND} {policy}: {cause}"))
             .caused_by(POLICY_KIND, policy)
     };
-    let (config, name) = tls.handshake_settings(is_http2).await.map_err(|cause| error(&cause))?;
+    let protocol = if is_http2 { BackendProtocol::Http2 } else { BackendProtocol::Http1 };
+    let (config, name) = tls.handshake_settings(protocol).await.map_err(|cause| error(&cause))?;
     let transport = upstream::connect(request).await?;
     let handshake = TlsConnector::from(config).connect(name, transport).into_fallible();
     let stream = match timeout(HANDSHAKE_TIMEOUT, handshake).await {

@@ -155,7 +155,8 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
     let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
     let target = &port.balancer().targets[target];
     let client = affinity_hash.map(CallAffinity::by_hash);
-    let call = OutboundCall { choices: &port.choices, client, delegated, test: test.as_deref() };
+    let call =
+        OutboundCall { choices: &port.choices, client, delegated, test: test.as_deref(), backend_tls: None };
     let mut attempts = ConnectAttempts::new(&call);
     attempts.preferred = Some((target.choice, target.slot));
     let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
@@ -175,7 +176,7 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
     let supervisor: BoxFuture<'static, _> = Box::pin(async move {
         let (context, choice, connection) = shared;
         let Ok(dial) = &choice.dial else { return std::future::pending().await };
-        let call = OutboundCall { choices: &[], client: None, delegated, test: None };
+        let call = OutboundCall { choices: &[], client: None, delegated, test: None, backend_tls: None };
         call.supervise(&context, dial, &connection, migration).await
     });
     Ok(Box::new(HttpUpstream {

@@ -269,6 +269,7 @@ async fn forward(
         Err(why) => return refuse(&client, why),
     };
     let call = OutboundCall {
+        backend_tls: None,
         choices: &route.port.choices,
         client: route.affinity_hash.map(CallAffinity::by_hash),
         delegated: Some(caller),
