@@ -390,13 +390,13 @@ impl ConfigService {
         let (mut unlisted_pods, mut pod_access) =
             (proxy.unlisted_pods.subscribe(), SentPodAccess::new(proxy.pod_uid.clone()));
         let mut authorizers = authorizers::AuthorizerSubscriber::new(self, proxy);
-        let mut gateway = ingress::GatewaySubscriber::start(self, proxy).await;
+        let mut gateway = ingress::GatewaySubscriber::new(self, proxy);
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
             let Ok(permit) = sender.reserve().await else { return Ok(()) };
             // Read the translation first, so that `now` has every import that it names.
-            let translation = gateway.translation();
+            let translation = gateway.translation().await;
             let Ok(Some(now)) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else {
                 return Ok(());
             };

@@ -26,6 +26,8 @@ pub struct IngressState {
     pub options: IngressOptions,
     /// The namespaces whose Secrets or ConfigMaps the agent may not list. The translation of their Gateways must not be applied.
     pub forbidden: BTreeSet<Namespace>,
+    /// The versions of the index that it was made from.
+    pub versions: IngressVersions,
 }
 
 /// Why the proxies of a Gateway must keep the configuration that they have.
@@ -40,6 +42,12 @@ pub enum GatewayUnavailable {
 }
 
 impl IngressState {
+    /// Whether the translation has all changes up to `versions`.
+    #[must_use]
+    pub fn includes(&self, versions: IngressVersions) -> bool {
+        self.versions.inputs >= versions.inputs
+    }
+
     /// Why a Gateway's translation must not be sent to its proxies.
     #[must_use]
     pub fn unavailable(&self, gateway: &ObjectName) -> Option<GatewayUnavailable> {
@@ -100,7 +108,14 @@ impl IngressStateBuilder {
         };
         let (objects, routes, options) =
             (ingress.objects.clone(), ingress.routes.clone(), self.options.clone());
-        self.last = Some(Arc::new(IngressState { translation, objects, routes, options, forbidden }));
+        self.last = Some(Arc::new(IngressState {
+            translation,
+            objects,
+            routes,
+            options,
+            forbidden,
+            versions: self.versions,
+        }));
         self.last.clone()
     }
 }

@@ -32,27 +32,30 @@ struct Subscription<'a> {
 }
 
 impl<'a> GatewaySubscriber<'a> {
-    /// For an ingress, waits for the first translation.
-    pub(super) async fn start(agent: &'a ConfigService, proxy: &ConnectedProxy) -> Self {
+    pub(super) fn new(agent: &'a ConfigService, proxy: &ConnectedProxy) -> Self {
         let (ProxyConfigRole::Ingress { gateway, pod }, Some(namespace)) =
             (&proxy.role, namespace_of(&proxy.spiffe_id))
         else {
             return Self(None);
         };
-        let (mut state, versions) = (agent.ingress.clone(), agent.ingress_versions.clone());
-        while state.borrow_and_update().is_none() {
-            next_change(&mut state).await;
-        }
+        let (state, versions) = (agent.ingress.clone(), agent.ingress_versions.clone());
         let pod = pod.clone().unwrap_or_else(|| PodKey { namespace, name: "".into() });
         let sent = SentIngress::new(gateway.clone(), pod);
         Self(Some(Box::new(Subscription { agent, gateway: gateway.clone(), state, versions, sent })))
     }
 
-    /// The latest translation.
-    pub(super) fn translation(&mut self) -> Option<Arc<IngressState>> {
-        let subscription = self.0.as_mut()?;
-        subscription.versions.mark_unchanged();
-        subscription.state.borrow_and_update().clone()
+    /// For an ingress, waits for a translation of the current index. With an older one, a Service or a policy that was deleted
+    /// together with its route would leave the proxy before the route.
+    pub(super) async fn translation(&mut self) -> Option<Arc<IngressState>> {
+        let Subscription { state, versions, .. } = self.0.as_deref_mut()?;
+        let versions = *versions.borrow_and_update();
+        loop {
+            let current = state.borrow_and_update().clone().filter(|latest| latest.includes(versions));
+            if current.is_some() {
+                return current;
+            }
+            next_change(state).await;
+        }
     }
 
     /// The changes of the Gateway. Tells `items` which imports must be in the same delta.
