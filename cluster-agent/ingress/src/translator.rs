@@ -68,6 +68,17 @@ impl Translator {
 }
 
 impl IngressObjects {
+    /// Whether a Gateway's class exists, and belongs to another controller.
+    #[must_use]
+    pub fn has_foreign_class(&self, gateway: &ObjectName) -> bool {
+        let content = |kind, name: &ObjectName| self.get(kind, name).map(|object| &object.content);
+        let Some(Content::Gateway { class, .. }) = content(IngressKind::Gateway, gateway) else {
+            return false;
+        };
+        let class = ObjectName { namespace: String::new(), name: class.clone() };
+        matches!(content(IngressKind::GatewayClass, &class), Some(Content::Class { is_ours: false, .. }))
+    }
+
     /// The Gateways that ask for Sealane, whether they are accepted or not.
     pub fn own_gateways(&self) -> impl Iterator<Item = &ObjectName> {
         let is_ours = move |class: &str| {

@@ -18,6 +18,11 @@ const ACCOUNT: &str = "serviceaccount/sealane-ingress-public";
 const AGENT_ARGS: [&str; 2] = ["--ingress-namespaces=shop", "--ingress-image=sealane:1"];
 const PROGRAMMED: &str = "{.status.conditions[?(@.type=='Programmed')].reason}";
 const MANIFESTS: &str = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata: {name: another}
+spec: {controllerName: example.org/gateway}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: sealane-ingress-public, namespace: shop}

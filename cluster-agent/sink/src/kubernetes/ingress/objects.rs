@@ -18,6 +18,8 @@ const HEALTH_PORT: u16 = 15_021;
 /// Labels and annotations with these prefixes control Sealane itself, so a Gateway cannot pass them on.
 const RESERVED_PREFIXES: [&str; 2] = ["sealane.dev/", "multicluster.kubernetes.io/"];
 const MAX_LABEL_VALUE_BYTES: usize = 63;
+/// The most that the proxy's `--workers` accepts.
+const MAX_WORKERS: f64 = 256.0;
 const DEFAULT_REPLICAS: i64 = 2;
 /// An old pod stays this long after its replacement is ready, so that every node and the load balancer know the new one.
 const MIN_READY_SECONDS: u32 = 5;
@@ -176,7 +178,7 @@ fn requested_cores(infrastructure: &Infrastructure) -> Option<f64> {
     let resources = infrastructure.resources.as_ref()?;
     let cpu = &resources.requests.iter().chain(&resources.limits).find_map(|amounts| amounts.get("cpu"))?.0;
     let (number, per_core) = cpu.strip_suffix('m').map_or((cpu.as_str(), 1.0), |millis| (millis, 1000.0));
-    Some((number.parse::<f64>().ok()? / per_core).ceil()).filter(|cores| *cores > 1.0)
+    Some((number.parse::<f64>().ok()? / per_core).ceil().min(MAX_WORKERS)).filter(|cores| *cores > 1.0)
 }
 
 fn without_reserved(entries: &BTreeMap<String, String>) -> BTreeMap<&str, &str> {

@@ -74,7 +74,8 @@ impl WorkloadReconciler {
                     Err(WorkloadError::InputsForbidden)
                 }
                 Some(spec) => apply(writer, spec, &mut workload.applied).await.map(Some),
-                None if has_foreign_class(state, name) => writer.delete(name).await.map(|()| None),
+                // A missing class may be a typo, or about to be recreated, and must not cost the Gateway its address.
+                None if state.objects.has_foreign_class(name) => writer.delete(name).await.map(|()| None),
                 None => Ok(None),
             };
             workload.record(name, result);
@@ -114,13 +115,6 @@ impl Workload {
             self.status = failed;
         }
     }
-}
-
-/// Whether a Gateway has left Sealane's classes. If no class is left, someone may be recreating it, so addresses are kept.
-fn has_foreign_class(state: &IngressState, gateway: &ObjectName) -> bool {
-    let statuses = &state.translation.statuses;
-    !statuses.contains_key(&(IngressKind::Gateway, gateway.clone()))
-        && statuses.keys().any(|(kind, _)| *kind == IngressKind::GatewayClass)
 }
 
 async fn apply(
