@@ -17,7 +17,9 @@ pub const MAX_MIRRORS: usize = 4;
 pub const MAX_REGEX_LENGTH: usize = 1_024;
 /// The most memory of one compiled regular expression.
 pub const MAX_REGEX_BYTES: usize = 64 * 1024;
-/// The most retries of one request.
+/// The highest `retry.attempts` of a rule. Gateway API's conformance suite uses 100. The retry budget still applies.
+pub const MAX_ROUTE_RETRIES: u32 = 100;
+/// The most retries of one request in a TrafficPolicy, and in a converted route.
 pub const MAX_RETRIES: u32 = 10;
 /// The most entries in a TrafficPolicy's `clusters`.
 pub const MAX_CLUSTER_ENTRIES: usize = 32;

@@ -86,7 +86,7 @@ pub(crate) fn retry_conditions<'t>(
     (codes, grpc_codes)
 }
 
-/// The number of retries, within the proxy's limit.
+/// The number of retries, within the limit that both a route and a TrafficPolicy accept.
 pub(crate) fn retry_attempts(field: &Field<'_>) -> Option<u32> {
     let (attempts, most) = (field.integer::<u32>()?, sealane_route::limits::MAX_RETRIES);
     if attempts > most {

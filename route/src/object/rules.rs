@@ -4,7 +4,7 @@ use super::filters::{self, check_path};
 use super::{BackendRef, ObjectKey, read, target};
 use crate::filter::{Filters, PathModifier};
 use crate::kind::ObjectKind;
-use crate::limits::{MAX_BACKENDS, MAX_RETRIES};
+use crate::limits::{MAX_BACKENDS, MAX_ROUTE_RETRIES};
 use crate::matches::{PathMatch, Pattern, RequestMatch, ValueMatch};
 use crate::table::{Retry, Rule, Timeouts, WeightedBackend};
 use crate::validation::{SpecError, ensure, ensure_token};
@@ -159,8 +159,8 @@ fn check(rule: &Rule<BackendRef>, field: &str) -> Result<(), SpecError> {
     let Some(retry) = &rule.retry else { return Ok(()) };
     let are_errors = retry.codes.iter().all(|code| (400..600).contains(code));
     ensure(are_errors, &format!("{field}.retry.codes"), "must be from 400 to 599")?;
-    let limit = format!("must be at most {MAX_RETRIES}");
-    ensure(retry.attempts.unwrap_or(1) <= MAX_RETRIES, &format!("{field}.retry.attempts"), limit)
+    let limit = format!("must be at most {MAX_ROUTE_RETRIES}");
+    ensure(retry.attempts.unwrap_or(1) <= MAX_ROUTE_RETRIES, &format!("{field}.retry.attempts"), limit)
 }
 
 pub(super) fn backend_ref(raw: &RawBackend, field: &str, key: &ObjectKey) -> Result<BackendRef, SpecError> {

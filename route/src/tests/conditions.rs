@@ -14,7 +14,7 @@ fn invalid_rule_is_dropped_with_its_field() {
         ("{backendRefs: [{name: a}]}".to_owned(), "backendRefs[0].port: is required"),
         ("{timeouts: {request: 1.5s}}".to_owned(), "timeouts.request: \"1.5s\" is not a duration"),
         ("{timeouts: {request: 1m, backendRequest: 1m1ms}}".to_owned(), "timeouts.backendRequest: must not"),
-        ("{retry: {attempts: 11}}".to_owned(), "retry.attempts: must be at most 10"),
+        ("{retry: {attempts: 101}}".to_owned(), "retry.attempts: must be at most 100"),
         (regex("a)|(b"), "matches[0].path.value: is not a regular expression"),
         (regex("(a{999}){999}"), "matches[0].path.value: the regular expression needs more than 64 KiB"),
         (
