@@ -8,6 +8,7 @@ use sealane_jwt::testing::TestKey;
 use sealane_lab::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU16, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -164,11 +165,14 @@ pub(super) async fn check_who_may_enter(
     ]);
     apply_policy(cluster, "AccessPolicy", json!({"mode": "Audit", "rules": rules}))?;
     apply_policy(cluster, "TrafficPolicy", json!({"rateLimit": {"perCaller": 1}}))?;
-    let from = |address: &str| format!("Host: other.test\r\nX-Forwarded-For: {address}");
+    // Each round has new clients, whose buckets are full.
+    let rounds = AtomicU16::new(0);
+    let from =
+        |round: u16, rest: &str| format!("Host: other.test\r\nX-Forwarded-For: 2001:db8:{round:x}:{rest}");
     let shares_a_limit = async || {
-        let mut statuses = Vec::new();
-        for address in ["2001:db8::1", "2001:db8::2", "2001:db8:1::1"] {
-            statuses.push(send(http, "GET /app", &from(address)).await?.0[9..12].to_owned());
+        let (round, mut statuses) = (rounds.fetch_add(1, Ordering::Relaxed), Vec::new());
+        for rest in ["a::1", "a::2", "b::1"] {
+            statuses.push(send(http, "GET /app", &from(round, rest)).await?.0[9..12].to_owned());
         }
         Ok(statuses == ["200", "429", "200"])
     };

@@ -1,6 +1,6 @@
 //! The one mapping from the outcome of an attempt to what metrics, reports and sinks show, at both ends of a request.
 
-use sealane_balance::outcome::{AttemptRecord, Outcome};
+use sealane_balance::outcome::{AttemptEnd, AttemptRecord, Outcome};
 use sealane_core::diagnostics::requests::{RequestOutcome, ResponseStatus};
 use std::time::Duration;
 
@@ -39,9 +39,11 @@ impl RequestStatus {
             Outcome::BrokenResponse => 502,
             _ => record.status,
         };
+        let is_from_proxy =
+            record.sidecar_error.is_some() || record.end == Some(AttemptEnd::Interrupted(outcome));
         let outcome = match outcome {
-            // The balancer treats a sidecar's rate limit like an application that sheds load.
-            Outcome::Overload if record.sidecar_error.is_some() => Outcome::RefusedByMesh,
+            // The balancer treats a proxy's rate limit like an application that sheds load.
+            Outcome::Overload if is_from_proxy => Outcome::RefusedByMesh,
             // The proxy ran out of memory, and reset the stream without an error response.
             Outcome::RefusedByMesh if http < 300 && grpc.is_none() && record.sidecar_error.is_none() => {
                 Outcome::BrokenResponse
@@ -109,7 +111,6 @@ impl RequestSample {
 mod tests {
     use super::*;
     use RequestOutcome::{Cancelled, Failure, Refused, Success};
-    use sealane_balance::outcome::AttemptEnd;
 
     fn response(status: u16, grpc_status: Option<u8>) -> AttemptRecord {
         AttemptRecord { status, grpc_status, sidecar_error: None, end: Some(AttemptEnd::Complete) }
@@ -127,6 +128,7 @@ mod tests {
             (response(404, None), Success),
             (interrupted(404, None, Outcome::RefusedByMesh), Refused),
             (response(429, None), Success),
+            (interrupted(429, None, Outcome::Overload), Refused),
             (sidecar(429, None, Outcome::Overload), Refused),
             (sidecar(200, Some(8), Outcome::Overload), Refused),
             (response(200, Some(12)), Failure),
