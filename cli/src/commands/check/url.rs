@@ -12,6 +12,7 @@ use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_runtime::error_text::error_chain;
 use sealane_runtime::file;
+use sealane_runtime::native_roots::load_system_roots;
 use sealane_trust::tls::web_client_provider;
 use std::net::{AddrParseError, SocketAddr};
 use std::path::PathBuf;
@@ -44,7 +45,7 @@ pub(super) async fn groups(
     cluster: Option<&ClusterName>,
     args: &UrlCheckArgs,
 ) -> Result<Vec<CheckGroup>> {
-    let get = prepare_get(url, args)?;
+    let get = prepare_get(url, args).await?;
     let request = UrlRequest { cluster: cluster.map(ToString::to_string), ..url.clone() };
     let explained = client.explain_url(&request).await.map_err(explain_old_server)?;
     let mut access = explained.gateways.iter().flat_map(|gateway| {
@@ -115,8 +116,7 @@ fn access_check(verdict: AccessVerdict, message: String) -> CheckResult {
 }
 
 fn backend_check(share: &BackendShare) -> CheckResult {
-    let text =
-        format!("backend {}, {}% of the requests: {}", share.backend, share.percent, share.destinations());
+    let text = format!("{}, {}% of the requests: {}", share.backend, share.percent, share.destinations());
     match share.redirects || share.used_clusters().next().is_some() {
         true => CheckResult::passed(text),
         false => CheckResult::failed(
@@ -126,7 +126,7 @@ fn backend_check(share: &BackendShare) -> CheckResult {
     }
 }
 
-fn prepare_get(url: &UrlRequest, args: &UrlCheckArgs) -> Result<reqwest::RequestBuilder> {
+async fn prepare_get(url: &UrlRequest, args: &UrlCheckArgs) -> Result<reqwest::RequestBuilder> {
     // This fails only if a provider is installed already.
     let _ = web_client_provider().install_default();
     let mut builder = reqwest::Client::builder()
@@ -134,15 +134,19 @@ fn prepare_get(url: &UrlRequest, args: &UrlCheckArgs) -> Result<reqwest::Request
         .http1_only()
         .redirect(reqwest::redirect::Policy::none())
         .timeout(REQUEST_TIMEOUT);
-    if let Some(path) = &args.ca_file {
+    let roots = if let Some(path) = &args.ca_file {
         let roots =
             reqwest::Certificate::from_pem_bundle(&file::read(path, MAX_CA_FILE_BYTES)?).unwrap_or_default();
         ensure!(!roots.is_empty(), "{} has no certificates in PEM format", path.display());
-        builder = builder.tls_certs_only(roots);
-    } else if !url.tls {
-        // The machine may have no roots at all.
-        builder = builder.tls_certs_only([]);
-    }
+        roots
+    } else {
+        load_system_roots()
+            .await
+            .iter()
+            .filter_map(|root| reqwest::Certificate::from_der(root).ok())
+            .collect()
+    };
+    builder = builder.tls_certs_only(roots);
     let mut dialled = url.clone();
     if let Some(address) = args.address {
         let has_name = reqwest::Url::parse(&url.to_string())?.domain().is_some();
@@ -150,7 +154,7 @@ fn prepare_get(url: &UrlRequest, args: &UrlCheckArgs) -> Result<reqwest::Request
         dialled.port = if address.port() == 0 { url.port } else { address.port() };
         builder = builder.no_proxy().resolve(&url.host, address);
     }
-    let client = builder.build().context("cannot load the trusted roots: name them with --ca-file")?;
+    let client = builder.build().context("cannot use the trusted roots")?;
     Ok(client.get(dialled.to_string()).header(header::HOST, url.authority()))
 }
 
@@ -207,6 +211,7 @@ mod tests {
         for (status, is_conditional, expected) in
             [(302, false, Passed), (401, true, Warning), (401, false, Failed), (503, true, Failed)]
         {
+            let get = prepare_get(&url, &args).await.unwrap();
             let serve = async {
                 let (mut stream, mut head) = (listener.accept().await.unwrap().0, String::new());
                 while !head.ends_with("\r\n\r\n") {
@@ -218,8 +223,7 @@ mod tests {
                     .unwrap();
                 head
             };
-            let (head, check) =
-                tokio::join!(serve, send(prepare_get(&url, &args).unwrap(), &url, is_conditional));
+            let (head, check) = tokio::join!(serve, send(get, &url, is_conditional));
             assert!(
                 head.starts_with("GET /a?b ") && head.contains("host: shop.localhost:8080\r\n"),
                 "{head}"

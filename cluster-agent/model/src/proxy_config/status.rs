@@ -79,7 +79,10 @@ impl ProxyStatus {
     /// The display name: the pod, or else the identity (which may be shared) and the address.
     #[must_use]
     pub fn name(&self) -> String {
-        self.pod.clone().unwrap_or_else(|| format!("{} at {}", self.spiffe_id, self.inbound_address))
+        self.pod.clone().unwrap_or_else(|| match self.inbound_address.as_str() {
+            "" => self.spiffe_id.clone(),
+            address => format!("{} at {address}", self.spiffe_id),
+        })
     }
 
     /// Whether the proxy reports no problem.
