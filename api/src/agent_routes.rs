@@ -148,6 +148,9 @@ pub struct ReplicaRollout {
 pub struct ObjectRollout {
     /// The cluster's own object of this name.
     pub own: Option<OwnObject>,
+    /// Whether the query's document names one of Sealane's Gateways or ListenerSets in this cluster.
+    #[serde(default)]
+    pub has_gateway: bool,
     /// Set if the cluster is known to have no such object.
     pub absence: Option<ObjectAbsence>,
     /// The objects of this name that other clusters sent.

@@ -15,6 +15,8 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use sealane_route::compile::RouteCondition;
+use sealane_route::object::GatewayParentRef;
+use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_runtime::watch_ext::next_change;
 use sealane_trust::clock::{self, rfc3339};
@@ -47,7 +49,9 @@ pub(crate) async fn watch_gateways(
         };
         let translation = &state.translation;
         let mut findings = unserved.update(translation, &connected_workloads(&proxies.borrow()), now_ms());
-        findings.extend(object_findings(translation).chain(route_findings(translation)));
+        findings.extend(
+            object_findings(translation).chain(route_findings(translation)).chain(missing_parents(&state)),
+        );
         for (name, gateway) in &translation.gateways {
             findings.extend(
                 certificates(gateway)
@@ -198,9 +202,52 @@ fn status_findings(kind: IngressKind, name: &ObjectName, status: &ObjectStatus) 
     findings
 }
 
+/// The key of a parent among the objects and their statuses.
+pub(crate) fn parent_key(parent: &GatewayParentRef) -> (IngressKind, ObjectName) {
+    let kind = if parent.is_listener_set { IngressKind::ListenerSet } else { IngressKind::Gateway };
+    (kind, ObjectName { namespace: parent.namespace.clone(), name: parent.name.clone() })
+}
+
+/// The routes whose parent does not exist, and which so get no condition. Only a notice, because it may be another controller's.
+fn missing_parents(state: &IngressState) -> impl Iterator<Item = ConfigFinding> {
+    state.routes.iter().filter(|_| !state.translation.gateways.is_empty()).filter_map(|(key, route)| {
+        let mut parents = route.object.gateway_parents.iter().map(parent_key);
+        let (kind, name) = parents.find(|(kind, name)| state.objects.get(*kind, name).is_none())?;
+        let cause = format!("names the parent {} {name}, which does not exist", kind.as_str());
+        Some(ConfigFinding::new(
+            FindingKind::Unused,
+            key,
+            "spec.parentRefs",
+            &cause,
+            "it gets no request from this parent",
+        ))
+    })
+}
+
+/// An invalid backend of each route that has one. The proxies count the failed requests under that service.
+fn invalid_backends(translation: &Translation) -> BTreeMap<String, ServiceKey> {
+    let hosts = translation.gateways.values().flat_map(|gateway| gateway.virtual_hosts.values());
+    let mut found = BTreeMap::new();
+    for table in hosts.flat_map(|host| &host.tables) {
+        for rule in &table.rules {
+            let mut invalid = rule
+                .backends
+                .iter()
+                .map(|weighted| &weighted.backend)
+                .filter(|backend| matches!(backend, Backend::Invalid(_)));
+            if let Some(service) = invalid.find_map(Backend::service) {
+                found
+                    .entry(format!("{} {}", table.kind.as_str(), rule.route))
+                    .or_insert_with(|| service.clone());
+            }
+        }
+    }
+    found
+}
+
 /// The findings about the routes of Gateways.
 pub(crate) fn route_findings(translation: &Translation) -> BTreeSet<ConfigFinding> {
-    let mut findings = BTreeSet::new();
+    let (mut findings, backends) = (BTreeSet::new(), invalid_backends(translation));
     for (key, status) in &translation.routes {
         for parent in &status.parents {
             let Some(fault) = parent.conditions.iter().find(|condition| condition.is_problem()) else {
@@ -227,8 +274,10 @@ pub(crate) fn route_findings(translation: &Translation) -> BTreeSet<ConfigFindin
                 ),
             };
             let cause = format!("{what} Gateway {} ({}): {}", parent.gateway, fault.reason, fault.message);
+            let backend =
+                backends.get(&key.to_string()).filter(|_| kind == FindingKind::MissingBackend).cloned();
             findings.insert(ConfigFinding {
-                service: service_of(&parent.gateway),
+                service: backend.or_else(|| service_of(&parent.gateway)),
                 ..ConfigFinding::new(kind, key, field, &cause, effect)
             });
         }

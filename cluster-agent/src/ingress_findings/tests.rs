@@ -41,7 +41,7 @@ fn each_fault_gives_one_finding() {
     let translation = translation();
     let mut all =
         vec![ConfigFinding::new(FindingKind::MissingBackend, &"HTTPRoute shop/api", "in the mesh", "", "")];
-    assert_eq!(route_findings(&translation).len(), 2);
+    assert_eq!(route_findings(&translation).first().unwrap().service, "shop/api".parse().ok());
     merge(&mut all, object_findings(&translation).chain(route_findings(&translation)));
     assert_eq!(
         Vec::from_iter(all.iter().map(|found| format!(

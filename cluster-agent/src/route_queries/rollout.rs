@@ -1,6 +1,7 @@
 //! Reports which version of an object this agent replica has, and which of its proxies have another.
 
 use super::{object_key, parse, why_not_applied, why_unresolved};
+use crate::ingress_findings::parent_key;
 use crate::proxy_api::applied_routes::ProxyRoutes;
 use crate::proxy_api::registry::ProxyWithRoutes;
 use sealane_agent_ingress::output::RouteStatus;
@@ -158,7 +159,11 @@ fn check_object(
         (!has_it || is_behind).then(|| "it has not acknowledged the configuration".to_owned())
     });
     let own = current.own.as_ref().or(at_gateways.as_ref().map(|version| version.object));
-    let wanted = own.and(document.spec.as_ref()).map(|_| parse(document, config)).transpose()?;
+    let wanted = document.spec.as_ref().filter(|_| own.is_some() || ingress.is_some());
+    let wanted = wanted.map(|_| parse(document, config)).transpose()?;
+    let has_gateway = wanted.iter().flat_map(|wanted| &wanted.gateway_parents).any(|parent| {
+        ingress.is_some_and(|state| state.translation.statuses.contains_key(&parent_key(parent)))
+    });
     let findings = config.routes.findings(&key);
     let own = own.map(|object| {
         let imports = object.parents.iter().map(|parent| &parent.target).filter(|parent| {
@@ -178,6 +183,7 @@ fn check_object(
     });
     Ok(ObjectRollout {
         own,
+        has_gateway,
         absence: None,
         received: current.received.iter().map(|status| received(status, &findings)).collect(),
         lagging,

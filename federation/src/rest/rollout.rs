@@ -2,7 +2,7 @@
 
 mod verdict;
 
-use super::routes::{ask_agents, document, importers, json_body, limited};
+use super::routes::{ask_agents, concerns_mesh, document, importers, json_body, limited};
 use super::what_if::parse_documents;
 use super::{ApiErrorResponse, ApiJson, ReadContext};
 use crate::context::ServerContext;
@@ -18,7 +18,6 @@ use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::time::Revision;
 use sealane_route::kind::ObjectKind;
-use sealane_route::object::is_mesh_parent;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use verdict::{ClusterReport, RolloutFacts};
@@ -78,6 +77,7 @@ pub(super) async fn rollout(
             ClusterReport::new(answers, documents.len(), disconnected),
         ))
     };
+    let wanted = checked_documents(&documents, &answers);
     let facts = RolloutFacts {
         silent_exporters: silent_exporters(&state, &answers),
         reports: answers.into_iter().filter_map(report).collect(),
@@ -86,8 +86,7 @@ pub(super) async fn rollout(
         generation: request.generation,
         stores_routes: serving.supports_routes(),
     };
-    let mut checks: Vec<_> =
-        documents.iter().enumerate().flat_map(|(at, d)| facts.check_object(at, d)).collect();
+    let mut checks: Vec<_> = wanted.into_iter().flat_map(|(at, d)| facts.check_object(at, d)).collect();
     checks.extend(revision.into_iter().flat_map(|revision| facts.check_revision(revision)));
     let worst = checks.iter().map(|check| check.state).fold(RolloutState::InForce, Ord::max);
     Ok(ApiJson(Rollout { freshness, state: worst, checks }))
@@ -104,10 +103,21 @@ fn silent_exporters(
     answers.iter().filter(|(_, answer)| answer.is_err()).filter_map(|(id, _)| namespaces(id)).collect()
 }
 
-/// Whether all parents of a route are of other kinds, as for an ingress gateway. No agent reports such a route.
-fn is_for_another_controller(document: &RoutingDocument) -> bool {
-    let parents = document.spec.as_ref().and_then(|spec| spec["parentRefs"].as_array());
-    parents.is_some_and(|parents| !parents.iter().any(is_mesh_parent))
+/// The documents to check, with their positions. No agent reports the route of another controller's Gateway, so it is skipped.
+/// If that leaves nothing, their Gateway may be new, and all are checked.
+fn checked_documents<'a>(
+    documents: &'a [RoutingDocument],
+    answers: &BTreeMap<ClusterId, ReplicaAnswers>,
+) -> Vec<(usize, &'a RoutingDocument)> {
+    let has_gateway = |at: usize| {
+        answers.values().flatten().flatten().any(|answer| {
+            matches!(answer, RouteAnswer::Rollout(replica) if replica.objects.get(at).is_some_and(|object| object.has_gateway))
+        })
+    };
+    let all = documents.iter().enumerate();
+    let own =
+        Vec::from_iter(all.clone().filter(|(at, document)| concerns_mesh(document) || has_gateway(*at)));
+    if own.is_empty() { all.collect() } else { own }
 }
 
 /// The services with whose exports the reported objects travel.
@@ -129,13 +139,9 @@ fn documents(request: &RolloutRequest) -> Result<Vec<RoutingDocument>, String> {
             Value::Array(items) => items.as_slice(),
             _ => std::slice::from_ref(object),
         });
-        let mut found =
-            items.filter_map(|object| document(object).transpose()).collect::<Result<Vec<_>, _>>()?;
-        found.retain(|document| !is_for_another_controller(document));
+        let found = items.filter_map(|object| document(object).transpose()).collect::<Result<Vec<_>, _>>()?;
         if found.is_empty() {
-            return Err(
-                "the file has no route for a Service or ServiceImport, and no TrafficPolicy".to_owned()
-            );
+            return Err("the file has no route and no TrafficPolicy".to_owned());
         }
         documents.extend(found);
     }

@@ -16,7 +16,7 @@ use sealane_core::state::{Cluster, State};
 use sealane_core::view::{ViewItem, ViewKey};
 use sealane_diagnostics::problem::confirm_finding;
 use sealane_route::kind::ObjectKind;
-use sealane_route::object::SCOPE_ANNOTATION;
+use sealane_route::object::{SCOPE_ANNOTATION, is_mesh_parent};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -58,6 +58,12 @@ pub(super) fn document(object: &Value) -> Result<Option<RoutingDocument>, String
     }))
 }
 
+/// False for a route whose parents are all of other kinds than Service and ServiceImport.
+pub(super) fn concerns_mesh(document: &RoutingDocument) -> bool {
+    let parents = document.spec.as_ref().and_then(|spec| spec["parentRefs"].as_array());
+    parents.is_none_or(|parents| parents.iter().any(is_mesh_parent))
+}
+
 /// The other clusters that an export admits, and that import into its namespace.
 pub(super) fn importers<'a>(state: &'a State, service: &ServiceKey, exporter: ClusterId) -> Vec<&'a Cluster> {
     let Some(ViewItem::Export(status)) = compute_item(state, exporter, &ViewKey::Export(service.clone()))
@@ -70,7 +76,9 @@ pub(super) fn importers<'a>(state: &'a State, service: &ServiceKey, exporter: Cl
 /// Checks a query against the limits.
 pub(super) fn limited(query: RouteQuery) -> Result<Arc<RouteQuery>, ApiErrorResponse> {
     let count = match &query {
-        RouteQuery::Rollout { objects, .. } | RouteQuery::Simulate { objects, .. } => objects.len(),
+        // A file may have any number of routes for other controllers.
+        RouteQuery::Rollout { objects, .. } => objects.iter().filter(|object| concerns_mesh(object)).count(),
+        RouteQuery::Simulate { objects, .. } => objects.len(),
         RouteQuery::Access { assumed, .. } => assumed.len(),
         _ => 0,
     };

@@ -137,7 +137,6 @@ fn malformed_requests_are_refused() {
     for foreign in [
         "kind: Service",
         "{apiVersion: gateway.kgateway.dev/v1, kind: TrafficPolicy, metadata: {name: a}, spec: {}}",
-        "{kind: HTTPRoute, metadata: {name: a}, spec: {parentRefs: [{name: ingress}]}}",
     ] {
         assert!(file(foreign).unwrap_err().starts_with("the file has no route"), "{foreign}");
     }
@@ -145,6 +144,19 @@ fn malformed_requests_are_refused() {
     let list = file("kind: List\nitems: [{kind: TCPRoute, metadata: {name: db}, spec: {}}]").unwrap();
     assert_eq!(list[0].to_string(), "TCPRoute default/db");
     assert!(documents(&RolloutRequest::default()).is_err());
+}
+
+#[test]
+fn a_route_of_a_gateway_is_skipped_unless_an_agent_has_that_gateway() {
+    let route = "{kind: HTTPRoute, metadata: {name: a}, spec: {parentRefs: [{name: ingress}]}}";
+    let (objects, manifests) = (vec!["httproute/shop/cart".to_owned()], Some(route.to_owned()));
+    let both = documents(&RolloutRequest { objects, manifests, ..Default::default() }).unwrap();
+    for (has_gateway, expected) in [(false, 1), (true, 2)] {
+        let objects = vec![own(1), ObjectRollout { has_gateway, ..ObjectRollout::default() }];
+        let answer = RouteAnswer::Rollout(ReplicaRollout { objects, ..ReplicaRollout::default() });
+        assert_eq!(checked_documents(&both, &[(ClusterId(1), Ok(vec![answer]))].into()).len(), expected);
+    }
+    assert_eq!(checked_documents(&both[1..], &BTreeMap::new()).len(), 1, "no wait ends without a check");
 }
 
 #[test]
