@@ -68,6 +68,7 @@ fn a_gateway_follows_its_routes_and_certificates() {
         let mut inside = open_meter(east.pod("client")?.calls("shop/cart:80")?).await?;
         let mut gateway = LocalIngress::start(&east, lab.address(8, 101), "cart").await?;
         let mut outside = open_meter(gateway.socket(HTTP_PORT)).await?;
+        outside.wait_for_share("west/cart-v1", 100).await?;
         let mut open = gateway.connect().await?;
         ensure!(responder(&mut open).await? == "west/cart-v1");
 
