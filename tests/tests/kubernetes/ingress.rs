@@ -168,6 +168,8 @@ async fn drift_is_repaired_and_listeners_restart_no_pod(plane: &ControlPlane) ->
     let listeners = json!([{"name": "http", "port": 8080, "protocol": "HTTP"}]);
     patch(plane, GATEWAY, json!({"spec": {"listeners": listeners}})).await?;
     expect(plane, SERVICE, "{.spec.ports[*].port}", "15021 8080").await?;
+    patch(plane, SERVICE, json!({"spec": {"ports": [{"name": "tcp-8080", "port": 99}]}})).await?;
+    expect(plane, SERVICE, "{.spec.ports[*].port}", "15021 8080").await?;
     expect(plane, DEPLOYMENT, "{.metadata.generation}", "1").await?;
     patch(plane, DEPLOYMENT, json!({"spec": {"replicas": 7, "minReadySeconds": 1}})).await?;
     expect(plane, DEPLOYMENT, "{.spec.replicas} {.spec.minReadySeconds}", "7 5").await?;

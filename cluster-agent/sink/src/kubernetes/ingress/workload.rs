@@ -64,6 +64,14 @@ fn writable_fields(object: &LenientObject) -> Value {
     ])
 }
 
+fn has_extra_port(live: &Value, desired: &Value) -> bool {
+    let ports = live["spec"]["ports"].as_array().zip(desired["spec"]["ports"].as_array());
+    let is_same = |a: &Value, b: &Value| a["port"] == b["port"] && a["protocol"] == b["protocol"];
+    ports.is_some_and(|(live, desired)| {
+        live.iter().any(|port| !desired.iter().any(|other| is_same(port, other)))
+    })
+}
+
 pub(super) struct WorkloadWriter {
     pub(super) client: Client,
     pub(super) pod_spec: Value,
@@ -91,6 +99,16 @@ impl WorkloadWriter {
             None => json!(CREATE_ONLY_VERSION),
             Some(live) if !is_owned(&live.metadata) => {
                 return Err(WorkloadError::NameTaken(kind, name.clone()));
+            }
+            // An apply merges ports by number, so it cannot remove a port that someone else has edited.
+            Some(live) if has_extra_port(&live.data, &body) => {
+                let replace = Patch::Merge(json!({
+                    "metadata": {"resourceVersion": live.metadata.resource_version},
+                    "spec": {"ports": body["spec"]["ports"]},
+                }));
+                let replaced =
+                    self.request(kind, api.patch(name, &PatchParams::apply(MANAGER_NAME), &replace)).await?;
+                json!(replaced.metadata.resource_version)
             }
             Some(live) => match applied.get(&kind) {
                 Some(last) if last.body == body && last.result == writable_fields(&live) => {
