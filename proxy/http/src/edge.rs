@@ -4,18 +4,21 @@ use crate::dispatch::Dispatch;
 use crate::filter::RequestFilter;
 use crate::http1::{self, ConnectionEnd};
 use crate::http2;
-use crate::idle::{CloseSignal, IdleTimer};
+use crate::idle::{ClosePolicy, CloseSignal, IdleTimer};
 use crate::limits::Limits;
 use crate::read::{ClientProtocol, discard_to_end, read_protocol};
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long a closing connection discards what the client still sends, so that no reset destroys its last frames.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping proxy waits for the first request of a connection, which may be on its way.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves a public connection under `limits.edge`. Unless TLS has negotiated `h2`, the first bytes decide the version.
 ///
@@ -29,15 +32,15 @@ pub async fn serve_edge<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
     dispatch: impl Fn() -> D,
 ) -> ConnectionEnd {
     let stream = &mut WriteTimeout { stream, timeout: limits.body_timeout(), timer: IdleTimer::default() };
+    let shutdown = pin!(shutdown);
+    let mut close = CloseSignal::new(shutdown, limits.idle_timeout());
     let (protocol, first_bytes) = if is_alpn_h2 {
         (ClientProtocol::Http2, Vec::new())
-    } else if let Ok(Ok(detected)) = timeout(limits.head_timeout(), read_protocol(stream)).await {
+    } else if let Ok(Some(detected)) = timeout(limits.head_timeout(), detect(stream, &mut close)).await {
         detected
     } else {
         return ConnectionEnd::Close;
     };
-    let shutdown = pin!(shutdown);
-    let close = CloseSignal::new(shutdown, limits.idle_timeout());
     match protocol {
         ClientProtocol::Http2 => {
             // Box the future, so that an HTTP/1 connection does not pay for its size.
@@ -57,6 +60,22 @@ pub async fn serve_edge<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
     };
     let _ = timeout(LINGER_TIMEOUT, linger).await;
     ConnectionEnd::Close
+}
+
+/// Reads the first bytes; `None` if the connection fails, or the proxy stops first.
+async fn detect(
+    stream: &mut (impl AsyncRead + Unpin),
+    close: &mut impl ClosePolicy,
+) -> Option<(ClientProtocol, Vec<u8>)> {
+    let stopped = async {
+        poll_fn(|cx| close.poll_close(false, cx)).await;
+        sleep(FIRST_REQUEST_GRACE).await;
+    };
+    tokio::select! {
+        biased;
+        detected = read_protocol(stream) => detected.ok(),
+        () = stopped => None,
+    }
 }
 
 /// A stream whose writes fail if the client reads nothing for too long.

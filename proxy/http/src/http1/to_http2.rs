@@ -3,6 +3,7 @@
 use super::edit::RequestView;
 use super::request::RequestForwarder;
 use super::{AfterRequest, wait};
+use crate::budget::FREE_BYTES;
 use crate::client_pools::{ClientPools, PendingCheckout, head_size};
 use crate::codec::translate::{BodyEncoder, decode_request, encode_response};
 use crate::codec::{BodyFraming, ParseError, RequestHead};
@@ -112,7 +113,11 @@ impl Http2Upstream {
         let (out, malformed) = (&mut self.output, |_: ParseError| h2::Error::from(Reason::PROTOCOL_ERROR));
         if let ResponseState::Head(response) = &mut self.response {
             while let Some(interim) = ready!(response.poll_informational(cx)) {
-                encode_response(&interim?, false, &self.request, out).map_err(malformed)?;
+                let interim = interim?;
+                // Flow control does not limit interim responses, so those that the client does not read are dropped.
+                if out.len() < FREE_BYTES {
+                    encode_response(&interim, false, &self.request, out).map_err(malformed)?;
+                }
             }
             let (mut head, body) = ready!(Pin::new(response).poll(cx))?.into_parts();
             carrier::restore_response(&mut head);

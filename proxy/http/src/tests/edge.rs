@@ -118,3 +118,10 @@ async fn errors_of_the_proxy_and_of_a_called_sidecar_lose_their_details() {
     let headers = format!("{:?}", within(response).await.unwrap().headers());
     assert!(headers.contains("grpc-status") && !headers.contains("secret"), "{headers}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn silent_client_does_not_delay_a_shutdown() {
+    let ((proxy, _app), began) = (TestProxy::edge(UpstreamProtocol::Http1), Instant::now());
+    read_to_close(&mut proxy.connect_edge_until(async {})).await;
+    assert_eq!(began.elapsed().as_secs(), 1);
+}
