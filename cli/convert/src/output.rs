@@ -179,7 +179,9 @@ impl<'a> Output<'a> {
 
     pub(crate) fn finish(mut self) -> Vec<Value> {
         for (service, draft) in std::mem::take(&mut self.policies) {
-            if let Some(policy) = draft.finish(&service, self.inventory) {
+            let parent = || self.inventory.service(self.subset_parents.get(&service)?);
+            let declared = self.inventory.service(&service).or_else(parent);
+            if let Some(policy) = draft.finish(&service, declared) {
                 self.add(Vec::new(), policy);
             }
         }

@@ -1,7 +1,7 @@
 //! Collects the settings of each Service's TrafficPolicy. A Service has only one, for one port or for all its HTTP ports.
 
 use crate::field::Field;
-use crate::inventory::{Inventory, ServiceRef};
+use crate::inventory::{Service, ServiceRef};
 use crate::manifest::{SEALANE_VERSION, SettingPath, check_manifest, manifest, reference};
 use crate::protocol::PortProtocol;
 use crate::retries::{GrpcRetries, common_grpc_retries};
@@ -40,8 +40,8 @@ impl<'a> PolicyDraft<'a> {
         self.settings.is_empty() && self.grpc_retries.iter().all(Option::is_none)
     }
 
-    /// The TrafficPolicy; `None` if no setting is left.
-    pub(crate) fn finish(mut self, service: &ServiceRef, inventory: &Inventory<'_>) -> Option<Value> {
+    /// The TrafficPolicy; `None` if no setting is left. `declared` is the Service in the input, or the one that it is a subset of.
+    pub(crate) fn finish(mut self, service: &ServiceRef, declared: Option<&Service<'_>>) -> Option<Value> {
         if let Some(retries) = common_grpc_retries(&self.grpc_retries, service) {
             self.settings
                 .extend(retries.settings().map(|(path, value)| (retries.source.clone(), path, value)));
@@ -50,7 +50,7 @@ impl<'a> PolicyDraft<'a> {
         let warn = |reason: String| self.settings.iter().for_each(|(field, ..)| field.warn(&reason));
         let is_http =
             |protocol: PortProtocol| protocol.is_http() && (self.has_http_route || !protocol.is_detected());
-        match inventory.service(service) {
+        match declared {
             None => warn(format!(
                 "the input lacks {service}: apply its TrafficPolicy only if it declares an HTTP port"
             )),
@@ -58,7 +58,7 @@ impl<'a> PolicyDraft<'a> {
                 warn(format!("is left out: {service} declares no HTTP port"));
                 return None;
             }
-            Some(found) if !found.has_cluster_ip() => {
+            Some(found) if found.object.name == service.name && !found.has_cluster_ip() => {
                 warn(format!("has no effect: {service} has no cluster IP"))
             }
             Some(_) => {}

@@ -61,6 +61,7 @@ fn a_subset_behind_a_gateway_gets_its_own_policy() {
         &bound("hosts: ['*'], http: [{route: [{destination: {host: cart, subset: v2}}]}]"),
         "DestinationRule cart {host: cart, subsets: [{name: v2, labels: {v: two}}], trafficPolicy: {connectionPool: {http: {http2MaxRequests: 5}}}}",
     ]);
+    result.assert_findings(&["spec.selector"]);
     assert_eq!(result.spec("TrafficPolicy", "cart-v2")["circuitBreaker"]["maxRequests"], 5);
 }
 
