@@ -14,7 +14,9 @@ const GET: &str = "GET / HTTP/1.1|Host: a||";
 async fn slow_large_and_foreign_requests_end_their_connection() {
     for (request, seconds, status) in [
         ("", 10, None),
-        (HTTP2_START, 10, None),
+        ("PRI * HTTP/2.0||SM", 10, None),
+        // After its preface a connection is idle. This client ignores GOAWAY, and gets 10 s more.
+        (HTTP2_START, 85, None),
         ("SSH-2.0-OpenSSH|", 0, None),
         ("GET /a b HTTP/1.1||", 0, Some("400")),
         ("CONNECT a:1 HTTP/1.1||", 0, Some("403")),
