@@ -67,6 +67,7 @@ fn a_policy_says_who_may_call() {
         AccessRule { namespaces: vec!["web".to_owned()], ..AccessRule::default() },
     ];
     let expected = IndexedPolicy {
+        target: super::PolicyTarget::Pods,
         selector: serde_json::from_value(selecting("cart")).unwrap(),
         access: Some(Arc::new(AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Audit, rules })),
         key_sources: BTreeMap::new(),
