@@ -92,7 +92,8 @@ data:
             description: Defines who may call the selected pods, or all pods of its namespace.
               In the namespace of Sealane's agent it applies to the pods of every namespace.
               If several policies apply to a pod, one matching policy allows the caller,
-              unless a deny rule matches.
+              unless a deny rule matches. With targetRef it applies to the clients of
+              a Gateway instead.
             properties:
               apiVersion:
                 type: string
@@ -211,6 +212,17 @@ data:
                       description: A rule matches if each of its lists has a matching
                         item.
                       properties:
+                        addresses:
+                          description: For a Gateway, the clients' addresses as CIDR ranges.
+                          items:
+                            format: cidr
+                            maxLength: 49
+                            type: string
+                          maxItems: 64
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         clusters:
                           description: The callers' clusters.
                           items:
@@ -225,9 +237,21 @@ data:
                         deny:
                           description: Refuses the matching calls, whatever other rules
                             and policies allow. It has either http, or identities, clusters,
-                            namespaces and ports.
+                            namespaces, ports, hosts and addresses.
                           nullable: true
                           properties:
+                            addresses:
+                              description: For a Gateway, the clients' addresses as CIDR
+                                ranges.
+                              items:
+                                format: cidr
+                                maxLength: 49
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
                             clusters:
                               description: The callers' clusters.
                               items:
@@ -245,11 +269,35 @@ data:
                                 need deny.http.
                               nullable: true
                               properties:
+                                addresses:
+                                  description: For a Gateway, the clients' addresses as
+                                    CIDR ranges.
+                                  items:
+                                    format: cidr
+                                    maxLength: 49
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
                                 clusters:
                                   description: The callers' clusters.
                                   items:
                                     maxLength: 63
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                hosts:
+                                  description: For a Gateway, the requested host names.
+                                    A leading *. matches one or more labels.
+                                  items:
+                                    maxLength: 253
+                                    pattern: ^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$
                                     type: string
                                   maxItems: 64
                                   minItems: 1
@@ -305,7 +353,7 @@ data:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 ports:
-                                  description: Ports of the called pod.
+                                  description: Ports of the called pod or of the Gateway.
                                   items:
                                     format: int32
                                     maximum: 65535
@@ -407,10 +455,11 @@ data:
                               x-kubernetes-validations:
                               - message: has an unknown field, or a field without a value;
                                   its fields are identities, clusters, namespaces, ports,
-                                  methods, paths, token
+                                  hosts, addresses, methods, paths, token
                                 rule: 'size(dyn(self)) == (has(self.identities) ? 1 :
                                   0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
-                                  ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods)
+                                  ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts)
+                                  ? 1 : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
                                   ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
                                   ? 1 : 0)'
                               - message: is empty, and would exempt every caller; fill
@@ -421,11 +470,35 @@ data:
                                 match is enough.
                               items:
                                 properties:
+                                  addresses:
+                                    description: For a Gateway, the clients' addresses
+                                      as CIDR ranges.
+                                    items:
+                                      format: cidr
+                                      maxLength: 49
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
                                   clusters:
                                     description: The callers' clusters.
                                     items:
                                       maxLength: 63
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  hosts:
+                                    description: For a Gateway, the requested host names.
+                                      A leading *. matches one or more labels.
+                                    items:
+                                      maxLength: 253
+                                      pattern: ^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$
                                       type: string
                                     maxItems: 64
                                     minItems: 1
@@ -481,7 +554,7 @@ data:
                                     type: array
                                     x-kubernetes-list-type: atomic
                                   ports:
-                                    description: Ports of the called pod.
+                                    description: Ports of the called pod or of the Gateway.
                                     items:
                                       format: int32
                                       maximum: 65535
@@ -584,10 +657,11 @@ data:
                                 x-kubernetes-validations:
                                 - message: has an unknown field, or a field without a
                                     value; its fields are identities, clusters, namespaces,
-                                    ports, methods, paths, token
+                                    ports, hosts, addresses, methods, paths, token
                                   rule: 'size(dyn(self)) == (has(self.identities) ? 1
                                     : 0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
-                                    ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods)
+                                    ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts)
+                                    ? 1 : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
                                     ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
                                     ? 1 : 0)'
                                 - message: is empty, and would exempt every caller; fill
@@ -598,17 +672,53 @@ data:
                               nullable: true
                               type: array
                               x-kubernetes-list-type: atomic
+                            hosts:
+                              description: For a Gateway, the requested host names. A
+                                leading *. matches one or more labels.
+                              items:
+                                maxLength: 253
+                                pattern: ^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
                             http:
-                              description: The denied requests. It needs ports. It also
-                                needs methods or paths, unless an exception has methods,
-                                paths or a token.
+                              description: The denied requests. For pods it needs ports.
+                                It also needs methods or paths, unless an exception has
+                                methods, paths or a token.
                               nullable: true
                               properties:
+                                addresses:
+                                  description: For a Gateway, the clients' addresses as
+                                    CIDR ranges.
+                                  items:
+                                    format: cidr
+                                    maxLength: 49
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
                                 clusters:
                                   description: The callers' clusters.
                                   items:
                                     maxLength: 63
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                    type: string
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                hosts:
+                                  description: For a Gateway, the requested host names.
+                                    A leading *. matches one or more labels.
+                                  items:
+                                    maxLength: 253
+                                    pattern: ^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$
                                     type: string
                                   maxItems: 64
                                   minItems: 1
@@ -664,8 +774,8 @@ data:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 ports:
-                                  description: Ports of the called pod. They accept only
-                                    HTTP.
+                                  description: Ports of the called pod or of the Gateway.
+                                    They accept only HTTP.
                                   items:
                                     format: int32
                                     maximum: 65535
@@ -681,13 +791,12 @@ data:
                               x-kubernetes-validations:
                               - message: has an unknown field, or a field without a value;
                                   its fields are identities, clusters, namespaces, ports,
-                                  methods, paths
+                                  hosts, addresses, methods, paths
                                 rule: 'size(dyn(self)) == (has(self.identities) ? 1 :
                                   0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
-                                  ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods)
+                                  ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts)
+                                  ? 1 : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
                                   ? 1 : 0) + (has(self.paths) ? 1 : 0)'
-                              - message: needs ports
-                                rule: has(self.ports)
                             identities:
                               description: The callers' SPIFFE IDs. The wildcard * matches
                                 any characters.
@@ -712,7 +821,7 @@ data:
                               type: array
                               x-kubernetes-list-type: atomic
                             ports:
-                              description: Ports of the called pod.
+                              description: Ports of the called pod or of the Gateway.
                               items:
                                 format: int32
                                 maximum: 65535
@@ -728,17 +837,19 @@ data:
                           x-kubernetes-validations:
                           - message: has an unknown field, or a field without a value;
                               its fields are identities, clusters, namespaces, ports,
-                              http, except, exceptAny
+                              hosts, addresses, http, except, exceptAny
                             rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) +
                               (has(self.clusters) ? 1 : 0) + (has(self.namespaces) ? 1
-                              : 0) + (has(self.ports) ? 1 : 0) + (has(self.http) ? 1 :
-                              0) + (has(self.except) ? 1 : 0) + (has(self.exceptAny) ?
-                              1 : 0)'
+                              : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts) ? 1
+                              : 0) + (has(self.addresses) ? 1 : 0) + (has(self.http) ?
+                              1 : 0) + (has(self.except) ? 1 : 0) + (has(self.exceptAny)
+                              ? 1 : 0)'
                           - message: 'needs either http, or any of identities, clusters,
-                              namespaces and ports; a deny for every caller has identities:
-                              ["*"]'
+                              namespaces, ports, hosts and addresses; a deny for every
+                              caller has identities: ["*"]'
                             rule: has(self.http) != (has(self.identities) || has(self.clusters)
-                              || has(self.namespaces) || has(self.ports))
+                              || has(self.namespaces) || has(self.ports) || has(self.hosts)
+                              || has(self.addresses))
                           - message: except is beside exceptAny; make it an item of exceptAny
                             rule: '!(has(self.except) && has(self.exceptAny))'
                           - message: an exception with methods, paths or a token needs
@@ -753,11 +864,35 @@ data:
                               || has(self.except) && (has(self.except.methods) || has(self.except.paths)
                               || has(self.except.token)) || has(self.exceptAny) && self.exceptAny.exists(e,
                               has(e.methods) || has(e.paths) || has(e.token))'
+                        hosts:
+                          description: For a Gateway, the requested host names. A leading
+                            *. matches one or more labels.
+                          items:
+                            maxLength: 253
+                            pattern: ^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$
+                            type: string
+                          maxItems: 64
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
                         http:
                           description: A rule for HTTP and gRPC requests. It matches if
                             each of its lists has a matching item.
                           nullable: true
                           properties:
+                            addresses:
+                              description: For a Gateway, the clients' addresses as CIDR
+                                ranges.
+                              items:
+                                format: cidr
+                                maxLength: 49
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
                             authorizer:
                               description: A service that decides about each matching
                                 request, with Envoy's external authorization protocol
@@ -888,6 +1023,18 @@ data:
                               nullable: true
                               type: array
                               x-kubernetes-list-type: atomic
+                            hosts:
+                              description: For a Gateway, the requested host names. A
+                                leading *. matches one or more labels.
+                              items:
+                                maxLength: 253
+                                pattern: ^(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63})*\.?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
                             identities:
                               description: The callers' SPIFFE IDs. The wildcard * matches
                                 any characters.
@@ -936,7 +1083,8 @@ data:
                               type: array
                               x-kubernetes-list-type: atomic
                             ports:
-                              description: Ports of the called pod. They accept only HTTP.
+                              description: Ports of the called pod or of the Gateway.
+                                They accept only HTTP.
                               items:
                                 format: int32
                                 maximum: 65535
@@ -1037,14 +1185,13 @@ data:
                           x-kubernetes-validations:
                           - message: has an unknown field, or a field without a value;
                               its fields are identities, clusters, namespaces, ports,
-                              methods, paths, token, authorizer
+                              hosts, addresses, methods, paths, token, authorizer
                             rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) +
                               (has(self.clusters) ? 1 : 0) + (has(self.namespaces) ? 1
-                              : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods) ?
-                              1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token) ?
-                              1 : 0) + (has(self.authorizer) ? 1 : 0)'
-                          - message: needs ports
-                            rule: has(self.ports)
+                              : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts) ? 1
+                              : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
+                              ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
+                              ? 1 : 0) + (has(self.authorizer) ? 1 : 0)'
                           - message: needs methods or paths, or a token or an authorizer
                             rule: has(self.methods) || has(self.paths) || has(self.token)
                               || has(self.authorizer)
@@ -1076,7 +1223,7 @@ data:
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: Ports of the called pod.
+                          description: Ports of the called pod or of the Gateway.
                           items:
                             format: int32
                             maximum: 65535
@@ -1091,9 +1238,11 @@ data:
                       x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-validations:
                       - message: has an unknown field, or a field without a value; its
-                          fields are identities, clusters, namespaces, ports, http, deny
+                          fields are identities, clusters, namespaces, ports, hosts, addresses,
+                          http, deny
                         rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) + (has(self.clusters)
                           ? 1 : 0) + (has(self.namespaces) ? 1 : 0) + (has(self.ports)
+                          ? 1 : 0) + (has(self.hosts) ? 1 : 0) + (has(self.addresses)
                           ? 1 : 0) + (has(self.http) ? 1 : 0) + (has(self.deny) ? 1 :
                           0)'
                       - message: http must be the only field of its rule; move the other
@@ -1105,7 +1254,8 @@ data:
                       - message: 'a rule must say whom it admits; a rule for every caller
                           is identities: ["*"]'
                         rule: has(self.identities) || has(self.clusters) || has(self.namespaces)
-                          || has(self.ports) || has(self.http) || has(self.deny)
+                          || has(self.ports) || has(self.hosts) || has(self.addresses)
+                          || has(self.http) || has(self.deny)
                     maxItems: 64
                     nullable: true
                     type: array
@@ -1114,13 +1264,74 @@ data:
                     - message: an update cannot empty rules that have a deny; to remove
                         the deny, delete the policy
                       rule: size(self) > 0 || !oldSelf.exists(rule, has(rule.deny))
+                  targetRef:
+                    description: A Gateway in the policy's namespace. The policy then
+                      applies to its listeners, and to no pod.
+                    nullable: true
+                    properties:
+                      group:
+                        description: The API group. It may be omitted.
+                        enum:
+                        - gateway.networking.k8s.io
+                        type: string
+                      kind:
+                        description: The kind of the target.
+                        enum:
+                        - Gateway
+                        type: string
+                      name:
+                        description: The Gateway's name.
+                        maxLength: 253
+                        pattern: ^[a-z0-9.-]+$
+                        type: string
+                    required:
+                    - kind
+                    - name
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field, or a field without a value; its fields
+                        are group, kind, name
+                      rule: 'size(dyn(self)) == (has(self.group) ? 1 : 0) + (has(self.kind)
+                        ? 1 : 0) + (has(self.name) ? 1 : 0)'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
                 - message: has an unknown field, or a field without a value; its fields
-                    are podSelector, mode, mtls, rules
+                    are podSelector, mode, mtls, rules, targetRef
                   rule: 'size(dyn(self)) == (has(self.podSelector) ? 1 : 0) + (has(self.mode)
-                    ? 1 : 0) + (has(self.mtls) ? 1 : 0) + (has(self.rules) ? 1 : 0)'
+                    ? 1 : 0) + (has(self.mtls) ? 1 : 0) + (has(self.rules) ? 1 : 0) +
+                    (has(self.targetRef) ? 1 : 0)'
+                - message: an update cannot add or remove spec.targetRef; create a new
+                    policy and delete this one
+                  rule: has(self.targetRef) == has(oldSelf.targetRef)
+                - message: a policy with targetRef needs rules, and has neither podSelector
+                    nor mtls
+                  rule: '!has(self.targetRef) || has(self.rules) && !has(self.podSelector)
+                    && !has(self.mtls)'
+                - message: an http rule for pods needs ports
+                  rule: has(self.targetRef) || !has(self.rules) || !self.rules.exists(r,
+                    has(r.http) && !has(r.http.ports) || has(r.deny) && has(r.deny.http)
+                    && !has(r.deny.http.ports))
+                - message: hosts and addresses need spec.targetRef with a Gateway
+                  rule: has(self.targetRef) || !has(self.rules) || !self.rules.exists(r,
+                    has(r.hosts) || has(r.addresses) || has(r.http) && (has(r.http.hosts)
+                    || has(r.http.addresses)) || has(r.deny) && (has(r.deny.hosts) ||
+                    has(r.deny.addresses) || has(r.deny.http) && (has(r.deny.http.hosts)
+                    || has(r.deny.http.addresses)) || has(r.deny.except) && (has(r.deny.except.hosts)
+                    || has(r.deny.except.addresses)) || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e,
+                    has(e.hosts) || has(e.addresses))))
+                - message: a Gateway's client has no identity, cluster or namespace; use
+                    addresses or a token
+                  rule: '!has(self.targetRef) || !has(self.rules) || !self.rules.exists(r,
+                    has(r.identities) || has(r.clusters) || has(r.namespaces) || has(r.http)
+                    && (has(r.http.identities) || has(r.http.clusters) || has(r.http.namespaces))
+                    || has(r.deny) && (has(r.deny.identities) || has(r.deny.clusters)
+                    || has(r.deny.namespaces) || has(r.deny.http) && (has(r.deny.http.identities)
+                    || has(r.deny.http.clusters) || has(r.deny.http.namespaces)) || has(r.deny.except)
+                    && (has(r.deny.except.identities) || has(r.deny.except.clusters) ||
+                    has(r.deny.except.namespaces)) || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e,
+                    has(e.identities) || has(e.clusters) || has(e.namespaces))))'
                 - message: 'an update cannot remove spec.rules; a rule for every caller
                     is identities: ["*"]'
                   rule: '!has(oldSelf.rules) || has(self.rules)'
@@ -2736,7 +2947,8 @@ data:
                     description: The limits of each called pod, in requests a second.
                     properties:
                       perCaller:
-                        description: The limit for each caller's identity.
+                        description: The limit for each caller's identity. A Gateway counts
+                          by client address.
                         maximum: 4294967295
                         minimum: 1
                         type: integer
@@ -2813,20 +3025,21 @@ data:
                     minimum: 0
                     type: integer
                   targetRef:
-                    description: The called Service or ServiceImport, in the policy's
-                      namespace.
+                    description: The called Service, ServiceImport or Gateway, in the
+                      policy's namespace.
                     properties:
                       group:
-                        description: The API group. It is empty for a Service, and multicluster.x-k8s.io
-                          for a ServiceImport.
+                        description: The API group. It is empty for a Service, multicluster.x-k8s.io
+                          for a ServiceImport, and gateway.networking.k8s.io for a Gateway.
                         maxLength: 32
-                        pattern: ^(core|multicluster\.x-k8s\.io)?$
+                        pattern: ^(core|multicluster\.x-k8s\.io|gateway\.networking\.k8s\.io)?$
                         type: string
                       kind:
                         description: The kind of the target.
                         enum:
                         - Service
                         - ServiceImport
+                        - Gateway
                         type: string
                       name:
                         description: The name of the target.
@@ -2864,6 +3077,9 @@ data:
                         and a Service an empty group
                       rule: (self.kind == 'ServiceImport') == (has(self.group) && self.group
                         == 'multicluster.x-k8s.io')
+                    - message: a Gateway, and only a Gateway, has the group gateway.networking.k8s.io
+                      rule: '!has(self.group) || (self.kind == ''Gateway'') == (self.group
+                        == ''gateway.networking.k8s.io'')'
                 required:
                 - targetRef
                 type: object
@@ -2884,6 +3100,10 @@ data:
                   rule: '!(has(self.targetRef.port) || has(self.targetRef.sectionName))
                     || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters)
                     > 0)'
+                - message: a policy for a Gateway takes only rateLimit, and applies to
+                    all its listeners
+                  rule: self.targetRef.kind != 'Gateway' || has(self.rateLimit) && size(dyn(self))
+                    == 2 && !has(self.targetRef.port) && !has(self.targetRef.sectionName)
               status:
                 description: The policy's status. The agent writes it.
                 properties:
@@ -3001,7 +3221,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-5c286b9080
+  name: sealane-crds-fe3c1fb241
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
