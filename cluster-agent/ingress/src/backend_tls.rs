@@ -96,6 +96,23 @@ impl<'a> BackendTlsPolicies<'a> {
         ports.iter().filter(is_selected).map(|port| port.port).collect()
     }
 
+    /// Fails if a policy asks for TLS to a port of a ServiceImport, which a proxy cannot add.
+    pub(crate) fn check_supported(&self, backend: &Target, port: u16) -> Result<(), Cause> {
+        if backend.kind == TargetKind::Service {
+            return Ok(());
+        }
+        for (target, at) in &self.winners {
+            if target.backend == *backend && self.ports(target).contains(&port) {
+                let policy = &self.policies[*at].object.name;
+                return Err(Reason::UnsupportedProtocol.because(format!(
+                    "BackendTLSPolicy {policy} requires TLS to {backend}, which is supported only for a Service: \
+                     route to a Service, or remove the target from the policy"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// The TLS settings for a Gateway's backends. A policy for a port replaces one for the whole Service.
     pub(crate) fn for_backends(
         &self,

@@ -1,5 +1,6 @@
 //! A route with its backends resolved. It is kept until the route, or the result for one of its backends, changes.
 
+use crate::backend_tls::BackendTlsPolicies;
 use crate::inputs::{ClusterFacts, CrossNamespaceRef, ObjectName};
 use crate::reason::{Cause, RESOLVED_REFS, Reason};
 use sealane_core::model::service::Protocol;
@@ -71,6 +72,7 @@ pub(crate) struct ResolvedRoute {
 
 fn check_backend(
     facts: &dyn ClusterFacts,
+    policies: &BackendTlsPolicies<'_>,
     route: &RoutingObject,
     target: &Target,
     port: u16,
@@ -89,7 +91,9 @@ fn check_backend(
         }
     }
     match facts.ports(target) {
-        Some(ports) if ports.iter().any(|own| own.port == port && own.protocol == Protocol::Tcp) => Ok(()),
+        Some(ports) if ports.iter().any(|own| own.port == port && own.protocol == Protocol::Tcp) => {
+            policies.check_supported(target, port)
+        }
         Some(_) => Err(Reason::BackendNotFound.because(format!("{target} has no TCP port {port}"))),
         None => Err(Reason::BackendNotFound.because(format!("{target} does not exist"))),
     }
@@ -117,10 +121,15 @@ fn hostnames(route: &RoutingObject) -> Result<Vec<HostPattern>, SpecError> {
 }
 
 impl ResolvedRoute {
-    pub(crate) fn new(object: &Arc<RoutingObject>, facts: &dyn ClusterFacts) -> Self {
+    pub(crate) fn new(
+        object: &Arc<RoutingObject>,
+        facts: &dyn ClusterFacts,
+        policies: &BackendTlsPolicies<'_>,
+    ) -> Self {
         let resolve =
             |route: &RoutingObject, target: &Target, port: u16| -> Result<Backend, RouteCondition> {
-                check_backend(facts, route, target, port).map_err(|cause| cause.to_false(RESOLVED_REFS))?;
+                check_backend(facts, policies, route, target, port)
+                    .map_err(|cause| cause.to_false(RESOLVED_REFS))?;
                 let service = target.service.clone();
                 Ok(match target.kind {
                     TargetKind::Service => {
@@ -139,7 +148,7 @@ impl ResolvedRoute {
         let backends = references.into_iter().map(|(target, port)| CheckedBackend {
             target: target.clone(),
             port,
-            result: check_backend(facts, object, target, port),
+            result: check_backend(facts, policies, object, target, port),
         });
         ResolvedRoute {
             object: Arc::clone(object),
@@ -152,14 +161,19 @@ impl ResolvedRoute {
     }
 
     /// Whether every backend still resolves as it did.
-    pub(crate) fn is_current(&self, facts: &dyn ClusterFacts) -> bool {
+    pub(crate) fn is_current(&self, facts: &dyn ClusterFacts, policies: &BackendTlsPolicies<'_>) -> bool {
         self.backends
             .iter()
-            .all(|old| check_backend(facts, &self.object, &old.target, old.port) == old.result)
+            .all(|old| check_backend(facts, policies, &self.object, &old.target, old.port) == old.result)
     }
 
-    /// The backends and mirrors that exist and are permitted.
+    /// The backends and mirrors that exist and are permitted. One that a BackendTLSPolicy blocks is included, so that the policy gets a status.
     pub(crate) fn valid_backends(&self) -> impl Iterator<Item = &Target> {
-        self.backends.iter().filter(|backend| backend.result.is_ok()).map(|backend| &backend.target)
+        self.backends
+            .iter()
+            .filter(|backend| {
+                matches!(backend.result, Ok(()) | Err(Cause { reason: Reason::UnsupportedProtocol, .. }))
+            })
+            .map(|backend| &backend.target)
     }
 }

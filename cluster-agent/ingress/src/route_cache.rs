@@ -1,6 +1,7 @@
 //! Keeps the resolved routes and their status from one translation to the next.
 
 use crate::attachment::{Attached, GatewayRoutes};
+use crate::backend_tls::BackendTlsPolicies;
 use crate::gateway::{ListenerOwner, ResolvedGateway};
 use crate::inputs::{ClusterFacts, IngressKind, ObjectName};
 use crate::output::{ParentConditions, RouteStatus};
@@ -71,7 +72,12 @@ pub(crate) struct RouteCache(Vec<CachedRoute>);
 
 impl RouteCache {
     /// Resolves the routes that are new or whose backends changed, and forgets those that are gone.
-    pub(crate) fn refresh(&mut self, facts: &dyn ClusterFacts, parents: &ParentIndex<'_>) {
+    pub(crate) fn refresh(
+        &mut self,
+        facts: &dyn ClusterFacts,
+        policies: &BackendTlsPolicies<'_>,
+        parents: &ParentIndex<'_>,
+    ) {
         let mut objects = facts.routes();
         objects.sort_by(|one, other| one.meta.key.cmp(&other.meta.key));
         // An entry holds its object, so no other object can have that address.
@@ -80,10 +86,11 @@ impl RouteCache {
         for object in &objects {
             let is_ours = object.gateway_parents.iter().any(|reference| parents.get(reference).is_some());
             if is_ours && object.meta.key.kind != ObjectKind::TrafficPolicy {
-                let cached =
-                    previous.remove(&Arc::as_ptr(object)).filter(|cached| cached.route.is_current(facts));
+                let cached = previous
+                    .remove(&Arc::as_ptr(object))
+                    .filter(|cached| cached.route.is_current(facts, policies));
                 self.0.push(cached.unwrap_or_else(|| CachedRoute {
-                    route: Arc::new(ResolvedRoute::new(object, facts)),
+                    route: Arc::new(ResolvedRoute::new(object, facts, policies)),
                     outcomes: Vec::new(),
                     status: None,
                 }));

@@ -40,11 +40,11 @@ impl Translator {
         let (previous, mut previous_hosts) = (take(&mut self.gateways), take(&mut self.hosts));
         let resolved = resolve_gateways(resolver, &previous);
         let parents = ParentIndex::new(&resolved);
-        self.routes.refresh(facts, &parents);
+        let policies = BackendTlsPolicies::new(resolver);
+        self.routes.refresh(facts, &policies, &parents);
         let mut attached: Vec<_> =
             resolved.iter().map(|gateway| GatewayRoutes::new(resolver, gateway)).collect();
         let routes = self.routes.attach(&parents, &mut attached);
-        let policies = BackendTlsPolicies::new(resolver);
         let mut statuses = class_statuses(resolver);
         for attached in &attached {
             let (gateway, name) = (attached.gateway, &attached.gateway.object.name);

@@ -3,6 +3,7 @@ use crate::output::Certificate;
 use data_encoding::BASE64;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, SignatureAlgorithm};
 use sealane_ingress::config::{BackendRoots, BackendTls};
+use sealane_route::table::Backend;
 
 const HTTPS: &str = "{name: tls, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: site}]}}";
 
@@ -152,4 +153,28 @@ fn an_invalid_backend_policy_never_allows_plaintext() {
         assert_eq!(set_policy(&mut cluster, "a", "", validation), format!("!Accepted:{expected}"));
         assert_eq!(backend_tls(&mut cluster, 80).roots, BackendRoots::Invalid);
     }
+}
+
+#[test]
+fn a_backend_policy_for_an_import_makes_that_backend_fail() {
+    let mut cluster = Cluster::new(HTTP, "");
+    let import = "group: multicluster.x-k8s.io, kind: ServiceImport, name: cart";
+    let backends = format!("{{{import}, port: 443}}, {{{import}, port: 80}}, {{name: cart, port: 443}}");
+    let route =
+        cluster.set_route(ObjectKind::HttpRoute, "cart", &format!("rules: [{{backendRefs: [{backends}]}}]"));
+    let before = cluster.gateway();
+    let validation = "validation: {hostname: a, wellKnownCACertificates: System}";
+    for (section, expected) in [(", sectionName: https", [true, false, false]), ("", [true, true, false])] {
+        let spec = format!("targetRefs: [{{{import}{section}}}], {validation}");
+        cluster.set_spec(IngressKind::BackendTlsPolicy, "a", &spec);
+        let gateway = cluster.gateway();
+        let rule = &gateway.virtual_hosts.values().next().unwrap().tables[0].rules[0];
+        let failing = rule.backends.iter().map(|to| matches!(to.backend, Backend::Invalid(_)));
+        assert_eq!(Vec::from_iter(failing), expected);
+        assert_eq!(cluster.route_summary(&route), ["!ResolvedRefs:UnsupportedProtocol"]);
+        let status = cluster.status_of(IngressKind::BackendTlsPolicy, "a");
+        assert_eq!(summary(&status.ancestors[0].conditions), "!Accepted:Invalid");
+    }
+    cluster.objects.remove(IngressKind::BackendTlsPolicy, &name("a"));
+    assert_eq!(cluster.gateway(), before);
 }
