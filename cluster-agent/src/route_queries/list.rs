@@ -187,8 +187,7 @@ fn routing_object(
             .collect(),
         _ => gateways.iter().map(|parent| parent.gateway.to_string()).collect(),
     };
-    let described =
-        object.gateway_parents.iter().map(|parent| describe_gateway_parent(parent, &object.hostnames));
+    let described = describe_gateway_parents(object, gateways).into_iter();
     ConfigObject {
         cluster: cluster.to_string(),
         kind: key.kind.as_str().to_owned(),
@@ -201,6 +200,17 @@ fn routing_object(
         conditions,
         findings: Vec::new(),
     }
+}
+
+/// Leaves out a route's parents that have no status in `own`, such as another controller's Gateways.
+fn describe_gateway_parents(object: &RoutingObject, own: &[ParentConditions]) -> Vec<String> {
+    let is_policy = object.meta.key.kind == ObjectKind::TrafficPolicy;
+    object
+        .gateway_parents
+        .iter()
+        .filter(|parent| is_policy || own.iter().any(|status| status.reference == parent.written))
+        .map(|parent| describe_gateway_parent(parent, &object.hostnames))
+        .collect()
 }
 
 fn describe_gateway_parent(parent: &GatewayParentRef, hostnames: &[String]) -> String {
@@ -254,5 +264,31 @@ fn access_policy(
         description: bounded(description),
         conditions: conditions.into_iter().map(condition).collect(),
         findings: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_agent_ingress::inputs::ObjectName;
+    use sealane_core::time::Millis;
+    use sealane_route::object::{ObjectKey, ObjectMetadata};
+    use serde_json::json;
+
+    #[test]
+    fn another_controllers_gateway_is_not_described() {
+        let namespace = Namespace::parse("shop").unwrap();
+        let key = ObjectKey { kind: ObjectKind::HttpRoute, namespace, name: "cart".to_owned() };
+        let meta = ObjectMetadata { key, generation: 1, created: Millis(0), scope: None };
+        let service = json!({"group": "", "kind": "Service", "name": "cart"});
+        let spec = json!({"parentRefs": [service, {"name": "foreign"}, {"name": "public"}]});
+        let route = RoutingObject::parse(meta, &spec);
+        assert!(describe_gateway_parents(&route, &[]).is_empty());
+        let own = ParentConditions {
+            reference: route.gateway_parents[1].written.clone(),
+            gateway: ObjectName { namespace: "shop".to_owned(), name: "public".to_owned() },
+            conditions: Vec::new(),
+        };
+        assert_eq!(describe_gateway_parents(&route, &[own]), ["applies to Gateway shop/public"]);
     }
 }
