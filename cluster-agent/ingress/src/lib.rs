@@ -24,7 +24,7 @@ pub use backend_tls::MAX_ANCESTORS;
 pub use features::SUPPORTED_FEATURES;
 pub use gateway::workload_name;
 pub use objects::{IngressObject, IngressObjects};
-pub use reason::CONDITION_TYPES;
+pub use reason::{CONDITION_TYPES, Reason};
 pub use translator::Translator;
 
 #[cfg(test)]

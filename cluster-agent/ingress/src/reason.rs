@@ -13,8 +13,10 @@ pub(crate) const INSECURE_VALIDATION: &str = "InsecureFrontendValidationMode";
 pub const CONDITION_TYPES: [&str; 6] =
     [ACCEPTED, PROGRAMMED, RESOLVED_REFS, CONFLICTED, OVERLAPPING_TLS, INSECURE_VALIDATION];
 
+/// The reason of a condition.
+#[allow(missing_docs, reason = "Gateway API defines the variants")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub enum Reason {
     BackendNotFound,
     ConfigurationChanged,
     Conflicted,
@@ -46,6 +48,12 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
+    /// Whether a condition has this reason.
+    #[must_use]
+    pub fn is_reason_of(self, condition: &RouteCondition) -> bool {
+        condition.reason == self.as_str()
+    }
+
     fn as_str(self) -> &'static str {
         match self {
             Self::BackendNotFound => "BackendNotFound",
@@ -109,4 +117,16 @@ pub(crate) fn condition(kind: &'static str, failure: Option<&Cause>) -> RouteCon
         _ => "All references are resolved",
     };
     failure.map_or_else(|| RouteCondition::holds(kind, message.to_owned()), |cause| cause.to_false(kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_has_only_its_own_reason() {
+        let refused = Reason::NotAllowedByListeners.because("no listener allows it").to_false(ACCEPTED);
+        assert!(Reason::NotAllowedByListeners.is_reason_of(&refused));
+        assert!(!Reason::NotAllowed.is_reason_of(&refused));
+    }
 }

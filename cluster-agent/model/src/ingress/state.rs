@@ -4,10 +4,10 @@ use super::facts::{Imports, IndexFacts, import_ports};
 use crate::index::{ClusterIndex, IndexedRoute, IngressSync, IngressVersions};
 use crate::proxy_config::SharedProxyConfig;
 use crate::shared_map::{self, SharedMap};
-use sealane_agent_ingress::Translator;
 use sealane_agent_ingress::inputs::{IngressKind, IngressOptions, ObjectName};
 use sealane_agent_ingress::objects::IngressObjects;
 use sealane_agent_ingress::output::Translation;
+use sealane_agent_ingress::{Reason, Translator};
 use sealane_core::name::Namespace;
 use sealane_route::object::ObjectKey;
 use std::collections::BTreeSet;
@@ -63,7 +63,7 @@ impl IngressState {
             .conditions
             .iter()
             .find(|condition| !condition.is_true)
-            .filter(|cause| cause.reason != "NotAllowed")?;
+            .filter(|cause| !Reason::NotAllowed.is_reason_of(cause))?;
         Some(GatewayUnavailable::Invalid(gateway.clone(), cause.message.clone()))
     }
 }

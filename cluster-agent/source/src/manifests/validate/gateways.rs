@@ -7,7 +7,7 @@ use sealane_agent_ingress::inputs::{
     ClusterFacts, CrossNamespaceRef, IngressKind, IngressNamespaces, IngressOptions,
 };
 use sealane_agent_ingress::output::Translation;
-use sealane_agent_ingress::{IngressObject, IngressObjects, Translator};
+use sealane_agent_ingress::{IngressObject, IngressObjects, Reason, Translator};
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject};
 use sealane_core::model::service::Port;
 use sealane_route::compile::RouteCondition;
@@ -16,16 +16,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The reasons of conditions that no object in another file can correct.
-const CERTAIN_REASONS: [&str; 9] = [
-    "Invalid",
-    "UnsupportedAddress",
-    "UnsupportedProtocol",
-    "UnsupportedValue",
-    "PortUnavailable",
-    "HostnameConflict",
-    "ProtocolConflict",
-    "InvalidRouteKinds",
-    "NoMatchingListenerHostname",
+const CERTAIN_REASONS: [Reason; 9] = [
+    Reason::Invalid,
+    Reason::UnsupportedAddress,
+    Reason::UnsupportedProtocol,
+    Reason::UnsupportedValue,
+    Reason::PortUnavailable,
+    Reason::HostnameConflict,
+    Reason::ProtocolConflict,
+    Reason::InvalidRouteKinds,
+    Reason::NoMatchingListenerHostname,
 ];
 
 /// The routes of a file, in a cluster that permits every reference.
@@ -112,6 +112,7 @@ impl FileGateways {
 fn first_error(field: &str, conditions: &[RouteCondition]) -> Option<FieldError> {
     // `Programmed` only follows from the other conditions.
     let mut causes = conditions.iter().filter(|condition| condition.kind != "Programmed");
-    let condition = causes.find(|condition| CERTAIN_REASONS.contains(&condition.reason))?;
+    let condition =
+        causes.find(|condition| CERTAIN_REASONS.iter().any(|reason| reason.is_reason_of(condition)))?;
     Some(FieldError::new(field, &condition.message))
 }
