@@ -2,6 +2,7 @@
 
 use crate::balance::EjectionState;
 use crate::config::snapshot::ConfigSnapshot;
+use sealane_ingress::config::Listener;
 use sealane_ingress::hostname::HostPattern;
 use sealane_route::table::Backend;
 
@@ -12,11 +13,13 @@ pub(crate) enum Unhealthy {
     NotReady,
     #[error("no listener is usable")]
     NoListener,
+    #[error("no usable listener has a route")]
+    NoRoute,
     #[error("no route of this host name has a backend with a healthy endpoint")]
     NoEndpoint,
 }
 
-/// Checks that a listener is usable. With a host name, it must serve that name, and a route must lead to an endpoint.
+/// Checks that a listener is usable and has a route. With a host name, it must serve that name, and a route must lead to an endpoint.
 ///
 /// # Errors
 /// Returns why the ingress cannot serve.
@@ -27,9 +30,13 @@ pub(crate) fn check(
     now: u64,
 ) -> Result<(), Unhealthy> {
     let ingress = snapshot.ingress.as_ref().ok_or(Unhealthy::NotReady)?;
-    let is_usable = |listener| ingress.can_serve(listener) && !unbound_ports.contains(&listener.port);
+    let is_usable =
+        |listener: &Listener| ingress.can_serve(listener) && !unbound_ports.contains(&listener.port);
     let Some(host) = host.map(HostPattern::as_str) else {
-        return ingress.listeners.iter().any(is_usable).then_some(()).ok_or(Unhealthy::NoListener);
+        let mut usable = ingress.listeners.iter().filter(|listener| is_usable(listener)).peekable();
+        usable.peek().ok_or(Unhealthy::NoListener)?;
+        let has_route = usable.any(|listener| ingress.routed_listeners.contains(&listener.name));
+        return has_route.then_some(()).ok_or(Unhealthy::NoRoute);
     };
     let owners = ingress.ports.keys().filter_map(|port| ingress.router.listener(*port, host));
     let mut usable = owners.filter(|routes| is_usable(&routes.listener)).peekable();

@@ -4,6 +4,7 @@ mod filter;
 mod headers;
 
 use super::access::ClientAccess;
+use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::io::poll_on_wake::until;
 use crate::outbound::http::transport::ClientTransport;
@@ -12,7 +13,8 @@ use crate::outbound::http::{
 };
 use filter::IngressFilter;
 use sealane_http::http1::ConnectionEnd;
-use sealane_http::{EdgeLimits, FilterList, Limits, serve_edge};
+use sealane_http::{EdgeLimits, FilterList, Limits, RequestLimiter, serve_edge};
+use sealane_ingress::config::ClientValidation;
 use sealane_ingress::forwarded::ClientOrigin;
 use sealane_ingress::settings::IngressSettings;
 use std::net::SocketAddr;
@@ -42,8 +44,19 @@ pub(crate) struct IngressClient {
 pub(crate) struct ClientTls {
     /// The name of the listener that the server name selected.
     pub(crate) listener: String,
+    /// How the handshake checked the client's certificate.
+    pub(crate) validation: Option<Arc<ClientValidation>>,
     /// Whether ALPN selected HTTP/2.
     pub(crate) is_http2: bool,
+}
+
+impl ClientTls {
+    /// Whether the listener's client validation has changed since the handshake.
+    fn is_outdated(&self, snapshot: &ConfigSnapshot) -> bool {
+        let current =
+            snapshot.ingress.as_ref().and_then(|ingress| ingress.client_validations.get(&self.listener));
+        current != self.validation.as_ref()
+    }
 }
 
 /// What the filters of one connection share.
@@ -52,6 +65,7 @@ struct ConnectionState<'a> {
     client: IngressClient,
     peer: ClientOrigin,
     access: ClientAccess,
+    request_limiter: Arc<RequestLimiter>,
     metrics: BackendMetricsCache,
 }
 
@@ -87,6 +101,7 @@ pub(crate) async fn serve(
     let Some(ingress) = context.current.load().ingress.clone() else { return };
     let caller = HttpClient::new(context, client.peer, None, ingress.service.clone());
     let limits = edge_limits(&ingress.settings, caller.limits());
+    let request_limiter = Arc::clone(&ingress.request_limiter);
     // A long connection must not keep old routes in memory.
     drop(ingress);
     let is_http2 = client.tls.as_ref().is_some_and(|tls| tls.is_http2);
@@ -94,6 +109,7 @@ pub(crate) async fn serve(
         context,
         peer: ClientOrigin::of_peer(client.peer.ip(), client.tls.is_some()),
         access: ClientAccess::new(context, client.port),
+        request_limiter,
         metrics: BackendMetricsCache::default(),
         client,
     };
@@ -102,7 +118,12 @@ pub(crate) async fn serve(
         sleep(DRAIN_IDLE_DELAY).await;
     };
     let filters = || FilterList::of(IngressFilter::new(&state)).then(TraceContextFilter);
-    match serve_edge(stream, is_http2, limits, shutdown, filters, || OutboundDispatch::new(&caller)).await {
+    let dispatch = || {
+        let is_outdated =
+            state.client.tls.as_ref().is_some_and(|tls| tls.is_outdated(&context.current.load()));
+        OutboundDispatch::new(&caller).closing_if(is_outdated)
+    };
+    match serve_edge(stream, is_http2, limits, shutdown, filters, dispatch).await {
         ConnectionEnd::Close => {
             stream.end_on_drop();
             // The connection closes in any case, so errors and the timeout change nothing.

@@ -45,11 +45,12 @@ impl TcpRelay {
         from: SocketAddr,
         server_name: &str,
     ) -> Result<Self, RejectReason> {
-        let access = ConnectionAccess::admit(context, from.ip(), routes.listener.port, Some(server_name))
-            .map_err(|error| {
+        let access = ConnectionAccess::admit(context, from.ip(), routes.listener.port, server_name).map_err(
+            |error| {
                 tracing::debug!(%from, %error, "a policy denies a client connection");
                 RejectReason::Denied
-            })?;
+            },
+        )?;
         let rule = routes.tables(server_name).find_map(|table| table.find_for_connection(None));
         let picked = rule.and_then(|rule| rule.backends.get(rule.pick_backend(rand::random())?));
         let backend = picked.ok_or(RejectReason::NoRoute)?.backend.clone();

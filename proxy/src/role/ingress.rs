@@ -20,7 +20,7 @@ use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::client_hello::TlsAlert;
 use crate::tls::{self, read_hello};
 use imbl::OrdMap;
-use sealane_ingress::config::ListenerProtocol;
+use sealane_ingress::config::{ClientValidation, ListenerProtocol};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ enum Handler {
     /// The name is empty without TLS, where each request selects its listener.
     Http {
         listener: String,
+        validation: Option<Arc<ClientValidation>>,
     },
     Relay(Box<TcpRelay>),
 }
@@ -124,9 +125,10 @@ impl IngressServer {
             (AcceptedStream::Socket(stream, _), Handler::Http { .. }) => {
                 Box::pin(http::serve(context, stream, client(None)))
             }
-            (AcceptedStream::Tls(stream), Handler::Http { listener }) => {
+            (AcceptedStream::Tls(stream), Handler::Http { listener, validation }) => {
                 let is_http2 = stream.get_ref().1.alpn_protocol() == Some(tls::ALPN_H2);
-                Box::pin(http::serve(context, &mut **stream, client(Some(ClientTls { listener, is_http2 }))))
+                let handshake = ClientTls { listener, validation, is_http2 };
+                Box::pin(http::serve(context, &mut **stream, client(Some(handshake))))
             }
             (AcceptedStream::Socket(stream, first_bytes), Handler::Relay(relay)) => {
                 Box::pin(relay.serve(context, stream, std::mem::take(first_bytes)))
@@ -165,7 +167,7 @@ impl IngressServer {
             PortProtocol::Tcp => {
                 self.choose(peer, port, protocol, "").inspect_err(|_| reset_on_drop(&stream))?.handler
             }
-            PortProtocol::Http => Handler::Http { listener: String::new() },
+            PortProtocol::Http => Handler::Http { listener: String::new(), validation: None },
         };
         Ok(Accepted { stream: AcceptedStream::Socket(stream, Vec::new()), handler })
     }
@@ -222,7 +224,8 @@ impl IngressServer {
         let listener = &routes.listener;
         let handler = match listener.protocol {
             ListenerProtocol::Http | ListenerProtocol::Https => {
-                Handler::Http { listener: listener.name.clone() }
+                let validation = gateway.client_validations.get(&listener.name).cloned();
+                Handler::Http { listener: listener.name.clone(), validation }
             }
             ListenerProtocol::TlsPassthrough | ListenerProtocol::TlsTerminate | ListenerProtocol::Tcp => {
                 Handler::Relay(Box::new(TcpRelay::admit(&self.context, routes, peer, server_name)?))

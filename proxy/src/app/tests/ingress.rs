@@ -164,6 +164,16 @@ async fn ports_and_health_follow_the_configuration() {
 }
 
 #[tokio::test]
+async fn a_gateway_without_routes_is_ready_but_not_healthy() {
+    let routed = echo_gateway(vec![listener_at(closed_address(), Tcp, "")], &[]).await;
+    let mut ingress =
+        TestIngress::start(wire::IngressDelta { virtual_hosts: Vec::new(), ..routed.clone() }).await;
+    assert_eq!((ingress.health("/healthz").await, get(ingress.admin, "/readyz").await.0), (503, 200));
+    ingress.change(routed).await;
+    assert_eq!(ingress.health("/healthz").await, 200);
+}
+
+#[tokio::test]
 async fn limits_count_the_address_in_a_proxy_header_only_from_a_trusted_peer() {
     let (port, app) = (closed_address(), echo_at_end().await);
     let trusting = |range: &str| {
@@ -240,6 +250,7 @@ async fn a_change_of_endpoints_keeps_the_router_the_pools_and_the_health() {
     let before = apply(gateway_delta(vec![listener_at(port, Tcp, "")], IngressSettings::default(), kept));
     let after = apply(endpoints_delta(&[kept, added]));
     assert!(Arc::ptr_eq(&before.router, &after.router));
+    assert!(Arc::ptr_eq(&before.request_limiter, &after.request_limiter));
     let [old, new] = [&before, &after].map(|ingress| &ingress.backends.values().next().unwrap().ports[&80]);
     assert_eq!(new.choices.len(), 2);
     assert!(Arc::ptr_eq(&old.health, &new.health));

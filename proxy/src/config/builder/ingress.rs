@@ -11,8 +11,11 @@ use crate::tls::backend::BackendTlsClient;
 use crate::tls::public::ListenerTls;
 use imbl::OrdMap;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_http::RequestLimiter;
+use sealane_ingress::config::{ClientValidation, Listener};
 use sealane_ingress::router::Router;
-use std::collections::BTreeMap;
+use sealane_ingress::settings::IngressSettings;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A Gateway's snapshot, and the items that it was built from.
@@ -36,18 +39,21 @@ impl SnapshotBuilder {
         let gateway = &items.gateway.parsed;
         let listeners = &gateway.listeners;
         let same_listeners = last.as_ref().filter(|last| Arc::ptr_eq(&last.items.gateway, &items.gateway));
-        let router = match same_listeners.filter(|last| last.items.hosts.ptr_eq(&items.hosts)) {
-            Some(last) => Arc::clone(&last.snapshot.router),
+        let (router, routed_listeners) = match same_listeners
+            .filter(|last| last.items.hosts.ptr_eq(&items.hosts))
+        {
+            Some(last) => (Arc::clone(&last.snapshot.router), Arc::clone(&last.snapshot.routed_listeners)),
             None => {
                 let hosts =
                     items.hosts.iter().filter_map(|(key, item)| Some((key, item.parsed.as_ref().ok()?)));
-                Arc::new(Router::new(listeners, hosts))
+                (Arc::new(Router::new(listeners, hosts)), Arc::new(listeners_with_routes(&items)))
             }
         };
+        let last_snapshot = last.as_ref().map(|last| &*last.snapshot);
         let same_keys = last.as_ref().is_some_and(|last| last.items.certificates.ptr_eq(&items.certificates));
         let tls = match same_listeners.filter(|_| same_keys) {
             Some(last) => last.snapshot.tls.clone(),
-            None => listener_tls(&items, last.as_ref().map(|last| &*last.snapshot)),
+            None => listener_tls(&items, last_snapshot),
         };
         let mut backends = last.as_ref().map(|last| last.snapshot.backends.clone()).unwrap_or_default();
         for key in last.iter().flat_map(|last| last.snapshot.backends.keys()) {
@@ -70,6 +76,8 @@ impl SnapshotBuilder {
         let snapshot = Arc::new(IngressSnapshot {
             service,
             router,
+            routed_listeners,
+            request_limiter: request_limiter(&gateway.settings, last_snapshot),
             settings: gateway.settings.clone(),
             trusted: gateway.trusted.clone(),
             ports: listeners
@@ -78,6 +86,7 @@ impl SnapshotBuilder {
                 .collect(),
             listeners: Arc::clone(listeners),
             tls,
+            client_validations: client_validations(listeners, last_snapshot),
             backends,
             rate_limit: items.rate_limit(),
         });
@@ -115,6 +124,40 @@ impl SnapshotBuilder {
         }
         IngressBackend { ports, affinity: item.service.affinity }
     }
+}
+
+fn listeners_with_routes(items: &IngressItems) -> BTreeSet<String> {
+    let routed =
+        items.hosts.iter().filter(|(_, item)| item.parsed.as_ref().is_ok_and(|tables| !tables.is_empty()));
+    routed.map(|(key, _)| key.listener.clone()).collect()
+}
+
+/// Allows as many requests as connections, but at least all the streams of one connection.
+fn request_limiter(settings: &IngressSettings, last: Option<&IngressSnapshot>) -> Arc<RequestLimiter> {
+    let limits = |of: &IngressSettings| {
+        [of.max_connections, of.max_connections_per_source].map(|limit| limit.max(of.max_streams) as usize)
+    };
+    let [total, per_source] = limits(settings);
+    match last {
+        Some(last) if limits(&last.settings) == [total, per_source] => Arc::clone(&last.request_limiter),
+        _ => Arc::new(RequestLimiter::new(total, per_source)),
+    }
+}
+
+fn client_validations(
+    listeners: &[Listener],
+    last: Option<&IngressSnapshot>,
+) -> BTreeMap<String, Arc<ClientValidation>> {
+    let mut all = BTreeMap::new();
+    for listener in listeners {
+        let Some(validation) = &listener.client_validation else { continue };
+        let shared = match last.and_then(|last| last.client_validations.get(&listener.name)) {
+            Some(last) if **last == *validation => Arc::clone(last),
+            _ => Arc::new(validation.clone()),
+        };
+        all.insert(listener.name.clone(), shared);
+    }
+    all
 }
 
 /// Keeps the connection pool of each pod without a sidecar that the port still has. The builder caches only pools with mTLS.

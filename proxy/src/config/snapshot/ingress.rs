@@ -7,10 +7,11 @@ use imbl::OrdMap;
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;
-use sealane_ingress::config::{Listener, ListenerProtocol};
+use sealane_http::RequestLimiter;
+use sealane_ingress::config::{ClientValidation, Listener, ListenerProtocol};
 use sealane_ingress::router::Router;
 use sealane_ingress::settings::IngressSettings;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,7 +23,11 @@ pub(crate) struct IngressSnapshot {
     pub(crate) service: ServiceKey,
     /// The listeners and their routes. The pointer changes only with them.
     pub(crate) router: Arc<Router>,
+    /// The names of the listeners that have a route.
+    pub(crate) routed_listeners: Arc<BTreeSet<String>>,
     pub(crate) settings: IngressSettings,
+    /// Counts the requests in flight. The pointer changes only with its limits.
+    pub(crate) request_limiter: Arc<RequestLimiter>,
     /// The peers whose forwarded headers and PROXY headers are believed.
     pub(crate) trusted: Vec<Cidr>,
     /// The ports to listen on.
@@ -30,6 +35,8 @@ pub(crate) struct IngressSnapshot {
     pub(crate) listeners: Arc<[Listener]>,
     /// The TLS configuration of each listener that has a certificate, by the listener's name.
     pub(crate) tls: OrdMap<String, Arc<ListenerTls>>,
+    /// The checks of client certificates, by the listener's name. An unchanged one keeps its pointer, so comparing is cheap.
+    pub(crate) client_validations: BTreeMap<String, Arc<ClientValidation>>,
     /// The Services of the Gateway's own cluster that its routes name.
     pub(crate) backends: OrdMap<ServiceKey, Arc<IngressBackend>>,
     pub(crate) rate_limit: Option<Arc<RateLimit>>,

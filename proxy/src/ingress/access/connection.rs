@@ -22,14 +22,14 @@ pub(crate) struct ConnectionAccess {
 }
 
 impl ConnectionAccess {
-    /// Decides about a new connection, and reports a violation.
+    /// Decides about a new connection, and reports a violation. The server name is already normalized, and may be empty.
     pub(crate) fn admit(
         context: &ProxyContext,
         address: IpAddr,
         port: u16,
-        server_name: Option<&str>,
+        server_name: &str,
     ) -> Result<Self, AccessDenied> {
-        let host = server_name.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+        let host = server_name.to_owned();
         let access = ConnectionAccess { client: OutsideClient { address: Some(address), host }, port };
         let decision = access.decide(context);
         report(context, &decision);

@@ -12,14 +12,15 @@ use crate::outbound::http::{GatewayRule, OutboundDispatch};
 use crate::telemetry::sinks::IngressDetail;
 use futures::future::BoxFuture;
 use sealane_http::{
-    FilterAction, FilterContext, FilterStage, LazyPlan, ProxyError, ProxyErrorKind, RequestFields,
-    RequestFilter,
+    FilterAction, FilterContext, FilterStage, LazyPlan, PeerBucket, ProxyError, ProxyErrorKind,
+    RequestFields, RequestFilter, RequestPermit,
 };
 use sealane_ingress::forwarded::ClientOrigin;
 use sealane_ingress::request::{InvalidRequest, NormalizedRequest};
 use sealane_ingress::router::{Decision, RequestAddress};
 use sealane_route::filter::DialledOrigin;
 use sealane_route::matches::RouteRequest;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -37,6 +38,8 @@ pub(super) struct IngressFilter<'a> {
     phase: Phase<'a>,
     /// Kept only while the access check waits.
     snapshot: Option<Arc<ConfigSnapshot>>,
+    /// Counts the request until its response ends.
+    permit: Option<RequestPermit<'a>>,
 }
 
 fn normalize<'a, R: RouteRequest>(
@@ -50,7 +53,27 @@ fn normalize<'a, R: RouteRequest>(
 
 impl<'a> IngressFilter<'a> {
     pub(super) fn new(connection: &'a ConnectionState<'a>) -> Self {
-        IngressFilter { connection, phase: Phase::Start, snapshot: None }
+        IngressFilter { connection, phase: Phase::Start, snapshot: None, permit: None }
+    }
+
+    /// Checks the connection's handshake and the limits of requests in flight, once for each request.
+    fn admit(&mut self, snapshot: &ConfigSnapshot, address: IpAddr) -> Result<(), ProxyError> {
+        if self.permit.is_some() {
+            return Ok(());
+        }
+        let connection = self.connection;
+        if connection.client.tls.as_ref().is_some_and(|tls| tls.is_outdated(snapshot)) {
+            let details = "the listener's client certificate validation has changed since the handshake";
+            return Err(ProxyError::new(ProxyErrorKind::Misdirected, details));
+        }
+        let bucket = if snapshot.ingress.as_ref().is_some_and(|ingress| ingress.trusts(address)) {
+            // A trusted proxy that names no client carries many, so each of its connections counts as one.
+            PeerBucket::of(connection.client.peer)
+        } else {
+            PeerBucket::of(sealane_runtime::acceptor::source(address))
+        };
+        self.permit = Some(connection.request_limiter.try_acquire(bucket)?);
+        Ok(())
     }
 
     fn begin_detail(
@@ -182,6 +205,9 @@ impl<'d> RequestFilter<OutboundDispatch<'d>> for IngressFilter<'_> {
         match normalize(context.request, context.head) {
             Ok(normalized) => {
                 self.begin_detail(context.dispatch, &normalized, origin, normalized.host());
+                if let Err(error) = self.admit(&snapshot, origin.address) {
+                    return Poll::Ready(FilterAction::reject(error));
+                }
                 let protected = protected_headers(forwarded.is_some());
                 let request = SanitizedRequest { normalized, head: context.head, origin, protected };
                 self.poll_sanitized(&snapshot, &request, context.plan, context.dispatch, cx)

@@ -76,6 +76,12 @@ impl<'a> OutboundDispatch<'a> {
         self.recorder.detail.as_deref_mut()
     }
 
+    /// Closes the client's connection after this request if `is_last` is true.
+    pub(crate) fn closing_if(mut self, is_last: bool) -> Self {
+        self.is_last_request |= is_last;
+        self
+    }
+
     /// Fails the request, and closes its connection, if the dialled cluster IP now belongs to another Service.
     pub(super) fn unless_reassigned(mut self) -> Self {
         if self.is_reassigned {

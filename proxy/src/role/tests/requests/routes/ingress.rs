@@ -5,7 +5,9 @@ mod backend_tls;
 use super::*;
 use crate::config::items::ingress::IngressItems;
 use crate::ingress::http::{ClientTls, IngressClient, serve};
-use sealane_ingress::config::{GatewayConfig, Listener, ListenerProtocol, VirtualHost, VirtualHostKey};
+use sealane_ingress::config::{
+    ClientValidation, GatewayConfig, Listener, ListenerProtocol, VirtualHost, VirtualHostKey,
+};
 use sealane_ingress::hostname::HostPattern;
 use sealane_ingress::settings::IngressSettings;
 use sealane_proto::agent::v1 as wire;
@@ -70,6 +72,15 @@ fn gateway_with(route: RoutingObject, backends: Vec<wire::IngressBackend>) -> wi
     wire::IngressDelta { gateway, virtual_hosts, backends, ..Default::default() }
 }
 
+/// A Gateway that leads to `shop/cart`, with changed listeners or settings.
+fn edited_gateway(edit: impl FnOnce(&mut GatewayConfig)) -> wire::IngressDelta {
+    let mut delta = gateway_with(http_route(TO_CART), Vec::new());
+    let mut config: GatewayConfig = serde_json::from_slice(delta.gateway.as_ref().unwrap()).unwrap();
+    edit(&mut config);
+    delta.gateway = Some(serde_json::to_vec(&config).unwrap());
+    delta
+}
+
 impl TestMesh {
     fn set_gateway(&self, delta: wire::IngressDelta) {
         let (proxy, ingress) = (&self.chain.client, Some(IngressItems::merge(None, delta, true).unwrap()));
@@ -85,7 +96,11 @@ impl TestMesh {
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = socket.accept().await {
                 stream.set_nodelay(true).unwrap();
-                let tls = tls_listener.map(|name| ClientTls { listener: name.to_owned(), is_http2: false });
+                let tls = tls_listener.map(|name| ClientTls {
+                    listener: name.to_owned(),
+                    validation: None,
+                    is_http2: false,
+                });
                 let client = IngressClient { peer, port: if tls.is_some() { 8443 } else { 80 }, tls };
                 let context = Arc::clone(&context);
                 tokio::spawn(async move { serve(&context, &mut stream, client).await });
@@ -171,6 +186,47 @@ async fn an_https_connection_serves_only_the_names_of_its_listener() {
     let (head, _) = client.read_response().await;
     assert!(head.contains("|Location: https://new.test:8443/old?a|"), "{head}");
     mesh.expect_metric(r#"service="shop/web",status="302""#).await;
+}
+
+#[tokio::test]
+async fn a_change_of_client_validation_ends_the_connections_of_its_listener() {
+    let mut mesh = ingress_to(&[named_app("cart").await], TO_CART).await;
+    mesh.enter_as(CLIENT, Some("wildcard")).await;
+    let mut client = mesh.connect().await;
+    for (changed, expected) in [(2_usize, "cart"), (1, "421")] {
+        let validation = ClientValidation { roots: String::new(), is_optional: false };
+        mesh.set_gateway(edited_gateway(|config| {
+            config.listeners[changed].client_validation = Some(validation)
+        }));
+        assert_eq!(client.call(&get("a.shop.test", "/")).await, expected);
+    }
+    client.expect_eof().await;
+}
+
+#[tokio::test]
+async fn requests_in_flight_are_limited_for_each_client_and_in_total() {
+    for (total, per_source, second_peer) in [(9, 1, "192.0.2.1:2000"), (1, 9, "192.0.2.2:1000")] {
+        let mut app = RawApp::start().await;
+        let mut mesh = ingress_to(&[app.address], TO_CART).await;
+        mesh.set_gateway(edited_gateway(|config| {
+            config.settings.max_connections = total;
+            config.settings.max_connections_per_source = per_source;
+            config.settings.max_streams = 1;
+        }));
+        let request = get("shop.test", "/");
+        let forwarded = format!("GET / HTTP/1.1|Host: shop.test|{FORWARDED}");
+        let mut client = mesh.connect().await;
+        mesh.enter_as(second_peer, None).await;
+        // The second round shows that a finished request no longer counts.
+        for _ in 0..2 {
+            client.send(&request).await;
+            let mut server = app.expect(&forwarded).await;
+            assert_eq!(mesh.connect().await.call(&request).await, "503");
+            server.send(OK).await;
+            client.expect(OK).await;
+            app.release(server);
+        }
+    }
 }
 
 #[tokio::test]
