@@ -19,7 +19,7 @@ pub(crate) enum Unhealthy {
     NoEndpoint,
 }
 
-/// Checks that a listener is usable and has a route. With a host name, it must serve that name, and a route must lead to an endpoint.
+/// Checks that a listener is usable and has a route. With a host name, all its listeners must be usable, and a route must lead to an endpoint.
 ///
 /// # Errors
 /// Returns why the ingress cannot serve.
@@ -39,9 +39,12 @@ pub(crate) fn check(
         return has_route.then_some(()).ok_or(Unhealthy::NoRoute);
     };
     let owners = ingress.ports.keys().filter_map(|port| ingress.router.listener(*port, host));
-    let mut usable = owners.filter(|routes| is_usable(&routes.listener)).peekable();
-    usable.peek().ok_or(Unhealthy::NoListener)?;
-    let rules = usable.flat_map(|routes| routes.tables(host)).flat_map(|table| &table.routes().rules);
+    let owners: Vec<_> = owners.collect();
+    // A working plaintext listener must not hide a missing certificate.
+    if owners.is_empty() || !owners.iter().all(|routes| is_usable(&routes.listener)) {
+        return Err(Unhealthy::NoListener);
+    }
+    let rules = owners.iter().flat_map(|routes| routes.tables(host)).flat_map(|table| &table.routes().rules);
     let mut backends = rules.flat_map(|rule| &rule.backends).filter(|to| to.weight > 0);
     backends.any(|to| has_endpoint(snapshot, &to.backend, now)).then_some(()).ok_or(Unhealthy::NoEndpoint)
 }
