@@ -1041,7 +1041,7 @@ fn pod_without_an_inbound_port_is_reported_only_if_a_label_asks_to_mesh_it() {
 }
 
 #[test]
-fn routes_with_a_service_as_parent_are_read() {
+fn routes_with_a_service_or_a_gateway_as_parent_are_read() {
     let read = |api_version: &str, kind: &str, spec: &str| {
         let text = format!(
             "apiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: r, namespace: shop}}\nspec: {spec}\n"
@@ -1059,8 +1059,10 @@ fn routes_with_a_service_as_parent_are_read() {
         ("gateway.networking.k8s.io/v1alpha2", "TCPRoute", ours, "TCPRoute shop/r"),
         (v1, "ReferenceGrant", "{from: [], to: []}", "ReferenceGrant shop/r"),
         ("sealane.dev/v1alpha1", "TrafficPolicy", "{}", "TrafficPolicy shop/r"),
-        (v1, "HTTPRoute", "{parentRefs: [{name: edge}]}", "ignored"),
-        (v1, "Gateway", "{}", "ignored"),
+        (v1, "HTTPRoute", "{parentRefs: [{name: edge}]}", "HTTPRoute shop/r"),
+        (v1, "HTTPRoute", "{parentRefs: [{group: example.org, kind: Edge, name: edge}]}", "ignored"),
+        (v1, "Gateway", "{gatewayClassName: sealane}", "Gateway shop/r"),
+        (v1, "UDPRoute", "{}", "ignored"),
         ("example.org/v1", "TrafficPolicy", "{}", "ignored"),
         (v1, "HttpRoute", ours, "invalid kind"),
         (v1, "HTTPRoute", "", "invalid spec"),

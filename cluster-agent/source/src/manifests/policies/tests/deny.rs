@@ -133,7 +133,8 @@ proptest! {
 #[test]
 fn rejected_deny_for_a_gateway_closes_that_gateway_and_no_pod() {
     let head = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {name: edge, namespace: shop}\nspec:\n";
-    let agent = fixture(&format!(
+    let mut agent = fixture(NO_POLICY);
+    agent.write(&format!(
         "{head}  targetRef: {{kind: Gateway, name: public}}\n  rules:\n  - deny:\n      ports: [80\n"
     ));
     let is_open = |name| agent.index.access_to_gateway(&"shop".parse().unwrap(), name).is_empty();
