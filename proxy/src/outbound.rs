@@ -61,32 +61,35 @@ const CONNECTION_LIMIT_MESSAGE: &str =
     "this proxy has reached its limit of outbound connections (--max-connections)";
 
 /// Serves a connection of a local application. For a local destination, the caller holds its subscription meanwhile.
-pub(crate) async fn serve(
+#[expect(clippy::manual_async_fn, reason = "an async function stores its arguments twice in each connection")]
+pub(crate) fn serve(
     context: Arc<ProxyContext>,
     mut client: TcpStream,
     from: SocketAddr,
     destination: OutboundDestination,
-) {
-    let mut replay = ReplayBuffer::default();
-    let server_name = match connection_start(&context, &destination) {
-        ConnectionStart::Opaque(observed) => {
-            replay = observed;
-            Ok(None)
-        }
-        ConnectionStart::ClientHello => Box::pin(read_server_name(&mut client, &mut replay)).await,
-        ConnectionStart::Http(service) => {
-            // Box the future, so that an opaque connection does not need its memory.
-            let serving = Box::pin(http::serve(&context, &mut client, from, &destination, service, None));
-            let Some(first_bytes) = serving.await else { return };
-            replay = ReplayBuffer::with_first_bytes(first_bytes);
-            Ok(None)
-        }
-    };
-    endpoint_watch::sync_for_opaque(&context, &destination).await;
-    let Some((route, connection)) = admit(&context, from, &destination, server_name) else {
-        return reset_on_drop(&client);
-    };
-    proxy_opaque(&context, &mut client, &mut replay, &route.call(), connection).await;
+) -> impl Future<Output = ()> {
+    async move {
+        let mut replay = ReplayBuffer::default();
+        let server_name = match connection_start(&context, &destination) {
+            ConnectionStart::Opaque(observed) => {
+                replay = observed;
+                Ok(None)
+            }
+            ConnectionStart::ClientHello => Box::pin(read_server_name(&mut client, &mut replay)).await,
+            ConnectionStart::Http(service) => {
+                // Box the future, so that an opaque connection does not need its memory.
+                let serving = Box::pin(http::serve(&context, &mut client, from, &destination, service, None));
+                let Some(first_bytes) = serving.await else { return };
+                replay = ReplayBuffer::with_first_bytes(first_bytes);
+                Ok(None)
+            }
+        };
+        endpoint_watch::sync_for_opaque(&context, &destination).await;
+        let Some((route, connection)) = admit(&context, from, &destination, server_name) else {
+            return reset_on_drop(&client);
+        };
+        proxy_opaque(&context, &mut client, &mut replay, &route.call(), connection).await;
+    }
 }
 
 /// How the bytes of a new connection are read.
