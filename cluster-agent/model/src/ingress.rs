@@ -4,5 +4,6 @@ mod facts;
 mod sent;
 mod state;
 
+pub use crate::ingress_state::{GatewayUnavailable, IngressState};
 pub use sent::SentIngress;
-pub use state::{GatewayUnavailable, IngressState, IngressStateBuilder};
+pub use state::IngressStateBuilder;

@@ -16,6 +16,7 @@ pub mod gateway_state;
 pub mod import_index;
 pub mod index;
 pub mod ingress;
+mod ingress_state;
 pub mod ingress_status;
 pub mod ip_allocator;
 mod label_syntax;

@@ -9,7 +9,7 @@ use super::parent::{ParentRoutes, ReceivedOutcome};
 use super::reason::RouteReason;
 use super::{ReceivedEffect, RouteTables};
 use crate::index::StoredStatus;
-use crate::ingress::IngressState;
+use crate::ingress_state::IngressState;
 use crate::shared_map;
 use crate::status_entries::ConditionStamp;
 use sealane_agent_ingress::inputs::CONTROLLER_NAME as INGRESS_CONTROLLER;

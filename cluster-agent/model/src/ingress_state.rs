@@ -1,0 +1,66 @@
+//! The translation of the cluster's Gateways, as proxies and status writers read it.
+
+use crate::index::{IndexedRoute, IngressVersions};
+use crate::shared_map::SharedMap;
+use sealane_agent_ingress::Reason;
+use sealane_agent_ingress::inputs::{IngressKind, IngressOptions, ObjectName};
+use sealane_agent_ingress::objects::IngressObjects;
+use sealane_agent_ingress::output::Translation;
+use sealane_core::name::Namespace;
+use sealane_route::object::ObjectKey;
+use std::collections::BTreeSet;
+
+/// A translation, with the objects that it was made from.
+#[derive(Debug, Clone)]
+pub struct IngressState {
+    /// The Gateways' configuration, and the status that the objects should have.
+    pub translation: Translation,
+    /// Gateways and the other kinds that only they need.
+    pub objects: IngressObjects,
+    /// The routes that have a Gateway or a ListenerSet as a parent, or still have a status for one.
+    pub routes: SharedMap<ObjectKey, IndexedRoute>,
+    /// The agent's settings.
+    pub options: IngressOptions,
+    /// The namespaces whose Secrets or ConfigMaps the agent may not list. The translation of their Gateways must not be applied.
+    pub forbidden: BTreeSet<Namespace>,
+    /// The versions of the index that it was made from.
+    pub versions: IngressVersions,
+}
+
+/// Why the proxies of a Gateway must keep the configuration that they have.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GatewayUnavailable {
+    /// Its certificates and parameters are unknown.
+    #[error("the agent may not list the Secrets and ConfigMaps of the namespace {0}: restore its Role there")]
+    Forbidden(Namespace),
+    /// It has been invalid since the agent started, so only its proxies can have its last valid version.
+    #[error("Gateway {0} is invalid: {1}")]
+    Invalid(ObjectName, String),
+}
+
+impl IngressState {
+    /// Whether the translation has all changes up to `versions`.
+    #[must_use]
+    pub fn includes(&self, versions: IngressVersions) -> bool {
+        self.versions.inputs >= versions.inputs
+    }
+
+    /// Why a Gateway's translation must not be sent to its proxies.
+    #[must_use]
+    pub fn unavailable(&self, gateway: &ObjectName) -> Option<GatewayUnavailable> {
+        if let Some(namespace) = self.forbidden.iter().find(|name| name.as_str() == gateway.namespace) {
+            return Some(GatewayUnavailable::Forbidden(namespace.clone()));
+        }
+        if self.translation.gateways.contains_key(gateway) {
+            return None;
+        }
+        let status = self.translation.statuses.get(&(IngressKind::Gateway, gateway.clone()))?;
+        // A Gateway that may no longer run in its namespace must stop serving.
+        let cause = status
+            .conditions
+            .iter()
+            .find(|condition| !condition.is_true)
+            .filter(|cause| !Reason::NotAllowed.is_reason_of(cause))?;
+        Some(GatewayUnavailable::Invalid(gateway.clone(), cause.message.clone()))
+    }
+}
