@@ -29,10 +29,10 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
         Err(refused) = called(environment) => return Err(refused),
     }
     for recording in &mut recordings {
-        let removals: Vec<WatchChange> =
-            recording.changes().await?.into_iter().filter(WatchChange::is_removal).collect();
-        ensure!(removals.is_empty(), "{removals:#?}");
+        ensure_no_removal(recording).await?;
     }
+    let list = ["get", "--namespace=shop", "--output=name", "serviceimports,services,endpointslices"];
+    let objects = environment.kubectl("east", &list).await?;
     // Control: the same change recorders do detect a real removal.
     environment.apply("east", &export("both").to_string()).await?;
     for recording in &mut recordings {
@@ -43,6 +43,13 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
         recording.wait_for_change("the import's end", WatchChange::is_removal).await?;
     }
     drop(recordings);
+    // The agent deletes an import's objects one by one. The next recording must begin after the last deletion.
+    until_true("all objects of the import are deleted", REJOIN_TIMEOUT, async || {
+        let remaining = environment.kubectl("east", &list).await?;
+        ensure!(remaining == objects, "east has {remaining}, and had {objects}");
+        Ok(true)
+    })
+    .await?;
     withdrawn(environment).await
 }
 
@@ -61,10 +68,7 @@ async fn withdrawn(environment: &Environment) -> Result<()> {
         Ok(true)
     })
     .await?;
-    ensure!(
-        !recording.changes().await?.iter().any(WatchChange::is_removal),
-        "something is gone before west hangs"
-    );
+    ensure_no_removal(&mut recording).await.context("before west hangs")?;
     environment.signal("west", Signal::STOP)?;
     let shown = recording.wait_for_change("that they are withdrawn", WatchChange::is_removal).await;
     environment.signal("west", Signal::CONT)?;
@@ -74,6 +78,12 @@ async fn withdrawn(environment: &Environment) -> Result<()> {
     })
     .await?;
     environment.kubectl("west", &["delete", "--namespace=shop", "serviceexport/echo"]).await.map(drop)
+}
+
+async fn ensure_no_removal(recording: &mut ChangeRecorder<'_>) -> Result<()> {
+    let removals: Vec<_> = recording.changes().await?.into_iter().filter(WatchChange::is_removal).collect();
+    ensure!(removals.is_empty(), "{removals:?}");
+    Ok(())
 }
 
 /// Makes calls from `west` to `east` until one fails.
