@@ -241,10 +241,8 @@ impl RoutingObject {
         let mut gateway_parents = Vec::new();
         let is_policy = key.kind == ObjectKind::TrafficPolicy;
         let content = if is_policy && spec["targetRef"]["kind"] == "Gateway" {
-            gateway::parent(&spec["targetRef"], "spec.targetRef", key).and_then(|target| {
-                gateway_parents.push(target);
-                parse_gateway_policy(spec.clone(), &gateway_parents[0], key)
-            })
+            gateway_parents.push(gateway::parent(&spec["targetRef"], "spec.targetRef", key));
+            parse_gateway_policy(spec.clone(), &gateway_parents[0], key)
         } else if is_policy {
             parent(&spec["targetRef"], "spec.targetRef", key).and_then(|target| {
                 parents.push(target);
@@ -253,14 +251,14 @@ impl RoutingObject {
         } else {
             for (at, written) in spec["parentRefs"].as_array().into_iter().flatten().enumerate() {
                 let field = format!("spec.parentRefs[{at}]");
-                let added = if is_mesh_parent(written) {
-                    parent(written, &field, key).map(|parent| parents.push(parent))
+                if is_mesh_parent(written) {
+                    match parent(written, &field, key) {
+                        Ok(parent) => parents.push(parent),
+                        Err(error) => ignored_parents.push(error),
+                    }
                 } else if is_gateway_parent(written) {
-                    gateway::parent(written, &field, key).map(|parent| gateway_parents.push(parent))
-                } else {
-                    continue;
-                };
-                ignored_parents.extend(added.err());
+                    gateway_parents.push(gateway::parent(written, &field, key));
+                }
             }
             parse_route(&spec, key, &mut dropped)
         };
@@ -323,6 +321,9 @@ fn parse_gateway_policy(
     target: &GatewayParentRef,
     key: &ObjectKey,
 ) -> Result<ObjectContent, SpecError> {
+    if let Some(error) = &target.error {
+        return Err(error.clone());
+    }
     let field = "spec.targetRef";
     ensure(is_gateway_parent(&target.written), field, format!("a Gateway needs group: {GATEWAY_GROUP}"))?;
     ensure(target.namespace == key.namespace.as_str(), field, "must be in the policy's own namespace")?;

@@ -125,6 +125,9 @@ impl<'a> GatewayRoutes<'a> {
         parent: &GatewayParentRef,
         route: &'a Arc<ResolvedRoute>,
     ) -> Result<Attached, RouteCondition> {
+        if let Some(error) = &parent.error {
+            return Err(RouteCondition::invalid(error));
+        }
         let (key, gateway) = (&route.object.meta.key, self.gateway);
         let hostnames = route.hostnames.as_ref().map_err(RouteCondition::invalid)?;
         let mut selected =

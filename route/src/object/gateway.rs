@@ -19,6 +19,8 @@ pub struct GatewayParentRef {
     pub section_name: Option<String>,
     /// The reference as its author wrote it, for `status.parents`.
     pub written: Value,
+    /// Why the reference is malformed. Only the parent's controller reports that.
+    pub error: Option<SpecError>,
 }
 
 /// Whether an entry of `parentRefs` names a Gateway, which is the default kind, or a ListenerSet.
@@ -28,14 +30,17 @@ pub fn is_gateway_parent(parent: &Value) -> bool {
         && matches!(parent["group"].as_str(), None | Some(GATEWAY_GROUP))
 }
 
-pub(super) fn parent(written: &Value, field: &str, key: &ObjectKey) -> Result<GatewayParentRef, SpecError> {
-    let raw: RawParent = read(written, field)?;
-    Ok(GatewayParentRef {
-        is_listener_set: raw.kind.as_deref() == Some("ListenerSet"),
-        namespace: raw.namespace.unwrap_or_else(|| key.namespace.to_string()),
-        name: raw.name,
-        port: raw.port,
-        section_name: raw.section_name,
+/// Reads a reference. Of a malformed one, it reads enough to find the parent.
+pub(super) fn parent(written: &Value, field: &str, key: &ObjectKey) -> GatewayParentRef {
+    let text = |name: &str| written[name].as_str().map(str::to_owned);
+    let raw: Result<RawParent, SpecError> = read(written, field);
+    GatewayParentRef {
+        is_listener_set: written["kind"] == "ListenerSet",
+        namespace: text("namespace").unwrap_or_else(|| key.namespace.to_string()),
+        name: text("name").unwrap_or_default(),
+        port: raw.as_ref().ok().and_then(|raw| raw.port),
+        section_name: text("sectionName"),
         written: written.clone(),
-    })
+        error: raw.err(),
+    }
 }

@@ -85,8 +85,12 @@ fn http_route_needs_a_declared_or_named_port() {
 
 #[test]
 fn parent_without_group_is_reported_and_a_gateway_is_not() {
-    let route =
-        object(ObjectKind::HttpRoute, "a", 0, "{parentRefs: [{name: edge}, {kind: Service, name: cart}]}");
+    let route = object(
+        ObjectKind::HttpRoute,
+        "a",
+        0,
+        "{parentRefs: [{name: edge, port: web}, {kind: Service, name: cart}]}",
+    );
     let errors: Vec<String> = route.errors().map(ToString::to_string).collect();
     assert_eq!(
         (route.parents, errors),
