@@ -47,9 +47,15 @@ enum Handler {
 /// How a connection is served.
 struct ListenerChoice {
     handler: Handler,
-    terminates_tls: bool,
-    /// `None` if the listener has no certificate.
-    tls: Option<Arc<rustls::ServerConfig>>,
+    tls: TlsMode,
+}
+
+enum TlsMode {
+    /// The listener does not decrypt.
+    Passthrough,
+    Terminate(Arc<rustls::ServerConfig>),
+    /// The listener terminates TLS, but has no usable certificate.
+    NoCertificate,
 }
 
 /// A connection that is ready to be served.
@@ -112,7 +118,9 @@ impl IngressServer {
             *peer = SocketAddr::new(client.ip().to_canonical(), client.port());
         }
         let peer = *peer;
-        let permit = self.admit(peer.ip(), protocol).inspect_err(|_| reset_on_drop(&stream))?;
+        // Every refusal is a reset. Only a TLS alert or a clean end closes gracefully.
+        reset_on_drop(&stream);
+        let permit = self.admit(peer.ip(), protocol)?;
         let _active = self.context.metrics.ingress.connection(port);
         // Box the future, so that an open connection does not keep the memory of its handshake.
         let opening = Box::pin(until(self.open(stream, peer, port, protocol), permit.evicted()));
@@ -164,9 +172,7 @@ impl IngressServer {
     ) -> Result<Accepted, RejectReason> {
         let handler = match protocol {
             PortProtocol::Tls => return self.open_tls(stream, peer, port).await,
-            PortProtocol::Tcp => {
-                self.choose(peer, port, protocol, "").inspect_err(|_| reset_on_drop(&stream))?.handler
-            }
+            PortProtocol::Tcp => self.choose(peer, port, protocol, "")?.handler,
             PortProtocol::Http => Handler::Http { listener: String::new(), validation: None },
         };
         Ok(Accepted { stream: AcceptedStream::Socket(stream, Vec::new()), handler })
@@ -181,16 +187,13 @@ impl IngressServer {
         let deadline =
             Instant::now() + Duration::from_secs(self.gateway()?.settings.head_timeout_seconds.into());
         let hello = read_hello::hello_by(&mut stream, deadline).await;
-        let hello =
-            hello.map_err(|error| RejectReason::from(&error)).inspect_err(|_| reset_on_drop(&stream))?;
+        let hello = hello.map_err(|error| RejectReason::from(&error))?;
         let server_name =
             hello.parsed.server_name.unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
-        let choice = self
-            .choose(peer, port, PortProtocol::Tls, &server_name)
-            .inspect_err(|_| reset_on_drop(&stream))?;
+        let choice = self.choose(peer, port, PortProtocol::Tls, &server_name)?;
         let stream = match choice.tls {
-            _ if !choice.terminates_tls => AcceptedStream::Socket(stream, hello.bytes.rest().to_vec()),
-            Some(config) => {
+            TlsMode::Passthrough => AcceptedStream::Socket(stream, hello.bytes.rest().to_vec()),
+            TlsMode::Terminate(config) => {
                 let stream = tls::server::finish_by(stream, hello.bytes, config, deadline).await.map_err(|error| {
                     tracing::debug!(%peer, server_name, error = tls::error_text(&error), "a client's TLS handshake failed");
                     RejectReason::HandshakeFailed
@@ -198,7 +201,7 @@ impl IngressServer {
                 self.context.metrics.ingress.record_handshake(stream.get_ref().1.handshake_kind());
                 AcceptedStream::Tls(Box::new(stream))
             }
-            None => {
+            TlsMode::NoCertificate => {
                 drop(hello.bytes);
                 read_hello::refuse(stream, TlsAlert::InternalError).await;
                 return Err(RejectReason::NoCertificate);
@@ -231,7 +234,12 @@ impl IngressServer {
                 Handler::Relay(Box::new(TcpRelay::admit(&self.context, routes, peer, server_name)?))
             }
         };
-        let tls = gateway.tls.get(&listener.name).map(|tls| Arc::clone(&tls.config));
-        Ok(ListenerChoice { handler, terminates_tls: terminates_tls(listener), tls })
+        let tls = if terminates_tls(listener) {
+            let found = gateway.tls.get(&listener.name);
+            found.map_or(TlsMode::NoCertificate, |tls| TlsMode::Terminate(Arc::clone(&tls.config)))
+        } else {
+            TlsMode::Passthrough
+        };
+        Ok(ListenerChoice { handler, tls })
     }
 }
