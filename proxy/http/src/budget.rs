@@ -4,6 +4,7 @@
 //! the budget is exhausted. A remote peer gets only a share of the budget.
 
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::fair_share::SharedLimit;
 use crate::limits::PeerBucket;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -43,7 +44,19 @@ fn reserved() -> &'static Reserved {
 }
 
 fn peer_sum(peer: PeerBucket) -> &'static AtomicUsize {
-    &reserved().by_peer[usize::from(peer.0)]
+    &reserved().by_peer[peer.index()]
+}
+
+fn try_add(sum: &AtomicUsize, more: usize, limit: usize) -> bool {
+    let add = |sum: usize| Some(sum + more).filter(|sum| *sum <= limit);
+    sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+}
+
+/// Counts bytes that are already in the total against a peer's share.
+fn try_charge(peer: Option<PeerBucket>, bytes: usize) -> bool {
+    let limit = SharedLimit { total: MAX_RESERVED_BYTES, per_peer: MAX_PEER_BYTES };
+    let share = limit.fair_share(reserved().total.load(Ordering::Relaxed));
+    peer.is_none_or(|peer| try_add(peer_sum(peer), bytes, share))
 }
 
 /// What a buffer is for.
@@ -90,14 +103,10 @@ impl Reservation {
             Purpose::Optional => MAX_RESERVED_BYTES / 2,
             Purpose::GrpcMessage => MAX_RESERVED_BYTES / 4,
         };
-        let try_add = |sum: &AtomicUsize, limit: usize| {
-            let add = |sum: usize| Some(sum + more).filter(|sum| *sum <= limit);
-            sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
-        };
-        if !try_add(&reserved().total, limit) {
+        if !try_add(&reserved().total, more, limit) {
             return false;
         }
-        if self.peer.is_some_and(|peer| !try_add(peer_sum(peer), MAX_PEER_BYTES)) {
+        if !try_charge(self.peer, more) {
             reserved().total.fetch_sub(more, Ordering::Relaxed);
             return false;
         }
@@ -151,6 +160,16 @@ pub(crate) fn reserved_bytes() -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ten_peers_leave_room_for_the_head_of_another() {
+        let head = |peer| {
+            let mut reservation = Reservation::new(Some(PeerBucket(peer)));
+            reservation.try_cover(2 * FREE_BYTES, Purpose::Head).then_some(reservation)
+        };
+        let _flood: Vec<_> = (0..10_000).map(|n| head(n % 10)).collect();
+        assert!(head(0).is_none() && head(10).is_some());
+    }
 
     #[test]
     fn replay_copies_leave_half_of_the_budget_to_heads() {

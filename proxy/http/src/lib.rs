@@ -15,6 +15,7 @@ mod dispatch;
 mod edge;
 mod error;
 mod event;
+mod fair_share;
 mod filter;
 mod frame;
 mod frame_size;
@@ -49,6 +50,7 @@ pub use dispatch::Dispatch;
 pub use edge::serve_edge;
 pub use error::{ProxyError, ProxyErrorKind};
 pub use event::{AttemptFailure, RequestEvent};
+pub use fair_share::SharedLimit;
 pub use filter::{
     FilterAction, FilterContext, FilterList, FilterStage, NoFilters, RequestFields, RequestFilter,
 };

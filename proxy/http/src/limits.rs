@@ -65,20 +65,21 @@ impl Default for Limits {
     }
 }
 
-/// A peer's share of the buffer budget. Peers are hashed into 256 buckets by a secret key, so no table grows with them.
+/// A peer's place in the tables of shared limits. Peers are hashed by a secret key, so no table grows with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerBucket(pub(crate) u8);
+pub struct PeerBucket(pub(crate) u16);
 
 impl PeerBucket {
     /// The bucket of a peer's identity or address.
     pub fn of(peer: impl Hash) -> Self {
         static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-        PeerBucket(KEY.hash_one(peer).to_le_bytes()[0])
+        let [low, high, ..] = KEY.hash_one(peer).to_le_bytes();
+        PeerBucket(u16::from_le_bytes([low, high]))
     }
 
-    /// The bucket's number.
+    /// The bucket's number in a table of 256.
     #[must_use]
     pub fn index(self) -> usize {
-        self.0.into()
+        usize::from(self.0 % 256)
     }
 }

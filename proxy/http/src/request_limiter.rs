@@ -1,16 +1,21 @@
 //! Limits the requests in flight, in all and for each peer, across connections.
 
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::fair_share::SharedLimit;
 use crate::limits::PeerBucket;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The peers in a bucket share one limit. The numbers are powers of two.
+const MESH_BUCKETS: usize = 256;
+const EDGE_BUCKETS: usize = 16 * 1024;
 
 /// Counts the requests in flight.
 #[derive(Debug)]
 pub struct RequestLimiter {
-    max_total: usize,
-    max_per_peer: usize,
+    limit: SharedLimit,
+    has_fair_share: bool,
     total: AtomicUsize,
-    by_peer: [AtomicUsize; 256],
+    by_peer: Box<[AtomicUsize]>,
 }
 
 /// Counts one request until dropped.
@@ -21,11 +26,24 @@ pub struct RequestPermit<'a> {
 }
 
 impl RequestLimiter {
-    /// A limiter without requests.
+    /// A limiter for the callers of a pod, where a few may use all of the total.
     #[must_use]
-    pub const fn new(max_total: usize, max_per_peer: usize) -> Self {
-        let by_peer = [const { AtomicUsize::new(0) }; 256];
-        RequestLimiter { max_total, max_per_peer, total: AtomicUsize::new(0), by_peer }
+    pub fn new(total: usize, per_peer: usize) -> Self {
+        Self::with_buckets(SharedLimit { total, per_peer }, MESH_BUCKETS)
+    }
+
+    /// A limiter for public clients, which get their [fair share](SharedLimit::fair_share).
+    #[must_use]
+    pub fn for_edge(total: usize, per_peer: usize) -> Self {
+        RequestLimiter {
+            has_fair_share: true,
+            ..Self::with_buckets(SharedLimit { total, per_peer }, EDGE_BUCKETS)
+        }
+    }
+
+    fn with_buckets(limit: SharedLimit, buckets: usize) -> Self {
+        let by_peer = (0..buckets).map(|_| AtomicUsize::new(0)).collect();
+        RequestLimiter { limit, has_fair_share: false, total: AtomicUsize::new(0), by_peer }
     }
 
     /// Admits a request of `peer`.
@@ -35,13 +53,18 @@ impl RequestLimiter {
     pub fn try_acquire(&self, peer: PeerBucket) -> Result<RequestPermit<'_>, ProxyError> {
         let try_increment = |count: &AtomicUsize, limit: usize, scope: &str| {
             let increment = |count: usize| (count < limit).then_some(count + 1);
-            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).map_err(|_| {
-                let details = format!("the called proxy has {limit} requests in flight from {scope}");
+            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).map_err(|count| {
+                let details = format!("the called proxy has {count} requests in flight from {scope}");
                 ProxyError::new(ProxyErrorKind::ConnectionLimit, &details)
             })
         };
-        try_increment(self.peer_count(peer), self.max_per_peer, "this caller")?;
-        if let Err(error) = try_increment(&self.total, self.max_total, "all callers") {
+        let share = if self.has_fair_share {
+            self.limit.fair_share(self.total.load(Ordering::Relaxed))
+        } else {
+            self.limit.per_peer
+        };
+        try_increment(self.peer_count(peer), share, "this caller")?;
+        if let Err(error) = try_increment(&self.total, self.limit.total, "all callers") {
             self.peer_count(peer).fetch_sub(1, Ordering::Relaxed);
             return Err(error);
         }
@@ -49,7 +72,7 @@ impl RequestLimiter {
     }
 
     fn peer_count(&self, peer: PeerBucket) -> &AtomicUsize {
-        &self.by_peer[usize::from(peer.0)]
+        &self.by_peer[usize::from(peer.0) & (self.by_peer.len() - 1)]
     }
 }
 
@@ -63,6 +86,15 @@ impl Drop for RequestPermit<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ten_public_clients_leave_room_for_another() {
+        let limiter = RequestLimiter::for_edge(10_000, 1_000);
+        let flood: Vec<_> =
+            (0..10_000).filter_map(|n| limiter.try_acquire(PeerBucket(n % 10)).ok()).collect();
+        let other: Vec<_> = (0..30).filter_map(|_| limiter.try_acquire(PeerBucket(256)).ok()).collect();
+        assert_eq!((flood.len(), other.len()), (7_500, 30));
+    }
 
     #[test]
     fn requests_are_limited_for_each_peer_and_in_all() {

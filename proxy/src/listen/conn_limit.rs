@@ -8,6 +8,7 @@
 
 use crate::telemetry::reject_reason::RejectReason;
 use sealane_core::net::cidr::Cidr;
+use sealane_http::SharedLimit;
 use sealane_runtime::eviction::EvictionQueue;
 use sealane_runtime::rate_limit::WindowCounter;
 use std::collections::HashMap;
@@ -101,6 +102,8 @@ pub(crate) struct ConnectionQuota {
     pub(crate) per_source: usize,
     /// Maximum new connections of its source per second; `None` if this connection does not count.
     pub(crate) rate: Option<u32>,
+    /// Whether the source gets only its [fair share](SharedLimit::fair_share) of a nearly full listener.
+    pub(crate) has_fair_share: bool,
 }
 
 /// Why the limiter rejected a connection.
@@ -108,7 +111,7 @@ pub(crate) struct ConnectionQuota {
 pub(crate) enum LimitRejection {
     /// The source address is not in an allowed range.
     NotAllowed,
-    /// The limit on total connections is reached.
+    /// The limit on total connections is reached, or the rest is reserved for other sources.
     TooManyConnections,
     /// The limit on connections per source address is reached.
     TooManyFromSource,
@@ -185,7 +188,8 @@ impl ConnectionLimiter {
         now: Instant,
     ) -> Result<ConnectionPermit, LimitRejection> {
         let ListenerLimits { total, per_source, rate, .. } = self.limits;
-        self.acquire_within(source, ConnectionQuota { total, per_source, rate: Some(rate) }, now)
+        let quota = ConnectionQuota { total, per_source, rate: Some(rate), has_fair_share: false };
+        self.acquire_within(source, quota, now)
     }
 
     /// Admits a connection at a listener whose limits follow the configuration.
@@ -222,6 +226,10 @@ impl ConnectionLimiter {
         }
         if entry.open >= quota.per_source {
             return Err(LimitRejection::TooManyFromSource);
+        }
+        let shared = SharedLimit { total: quota.total, per_peer: quota.per_source };
+        if quota.has_fair_share && entry.open >= shared.fair_share(*open) {
+            return Err(LimitRejection::TooManyConnections);
         }
         if quota.rate.is_some() {
             entry.window.increment(now);
@@ -371,6 +379,17 @@ mod tests {
             state.retain(|permit: &ConnectionPermit| !permit.evicted.is_cancelled());
         }
         assert!(conn_limiter.acquire_at(ip(11), now).is_ok());
+    }
+
+    #[test]
+    fn ten_sources_cannot_fill_a_listener_with_fair_shares() {
+        for (has_fair_share, admitted) in [(false, 100), (true, 75)] {
+            let conn_limiter = limiter(ListenerLimits::default());
+            let quota = ConnectionQuota { total: 100, per_source: 10, rate: None, has_fair_share };
+            let acquire = |source| conn_limiter.acquire_within(ip(source), quota, Instant::now()).ok();
+            let flood: Vec<_> = (0..100).filter_map(|n| acquire(n % 10)).collect();
+            assert_eq!((flood.len(), acquire(10).is_some()), (admitted, has_fair_share));
+        }
     }
 
     #[test]

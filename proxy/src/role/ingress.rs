@@ -158,6 +158,7 @@ impl IngressServer {
             per_source: if is_one_client { settings.max_connections_per_source as usize } else { usize::MAX },
             rate: (is_one_client && protocol == PortProtocol::Tls)
                 .then_some(settings.max_handshakes_per_second_per_source),
+            has_fair_share: is_one_client,
         };
         self.limiter.acquire_within(source, quota, std::time::Instant::now()).map_err(LimitRejection::reason)
     }

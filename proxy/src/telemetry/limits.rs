@@ -53,7 +53,9 @@ impl LastRefusal {
     /// Keeps a refusal that a Gateway's parameters explain. Single bad clients are normal on the internet, and only counted.
     pub(super) fn record_at_ingress(&self, reason: RejectReason, from: IpAddr) {
         let (slot, why) = match reason {
-            RejectReason::TooManyConnections => (&self.limit, "it has reached the Gateway's maxConnections"),
+            RejectReason::TooManyConnections => {
+                (&self.limit, "it is at or near the Gateway's maxConnections")
+            }
             RejectReason::NoProxyHeader => (
                 &self.client,
                 "the address is in trustedProxies, but sends no valid PROXY protocol v2 header",

@@ -131,7 +131,8 @@ async fn flood_of_bad_tokens_does_not_queue_before_another_callers_token() {
         let (proxy, bad) = (Arc::clone(&proxy), bad.clone());
         tokio::spawn(async move { proxy.check(&bad, NOW).await });
     }
-    let other = (1..1000).map(PeerBucket::of).find(|bucket| *bucket != PeerBucket::of(0)).unwrap();
+    let other =
+        (1..1000).map(PeerBucket::of).find(|bucket| bucket.index() != PeerBucket::of(0).index()).unwrap();
     let good = tokio::spawn(async move {
         assert_eq!(proxy.check_from(other, &bearer(&key, "write", 2000), NOW).await, Ok(()));
         proxy.verifications()

@@ -140,7 +140,7 @@ fn request_limiter(settings: &IngressSettings, last: Option<&IngressSnapshot>) -
     let [total, per_source] = limits(settings);
     match last {
         Some(last) if limits(&last.settings) == [total, per_source] => Arc::clone(&last.request_limiter),
-        _ => Arc::new(RequestLimiter::new(total, per_source)),
+        _ => Arc::new(RequestLimiter::for_edge(total, per_source)),
     }
 }
 

@@ -15,17 +15,19 @@ use sealane_http::{
     RequestLimiter, RequestPermit,
 };
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
 /// The most inbound requests in flight. Each holds some memory outside the budgets, and may need an application connection.
 const MAX_REQUESTS: usize = 16_384;
 /// The most requests in flight from one [`PeerBucket`], across its connections.
 const MAX_PEER_REQUESTS: usize = 4096;
 
-static REQUEST_LIMITER: RequestLimiter = RequestLimiter::new(MAX_REQUESTS, MAX_PEER_REQUESTS);
+static REQUEST_LIMITER: LazyLock<RequestLimiter> =
+    LazyLock::new(|| RequestLimiter::new(MAX_REQUESTS, MAX_PEER_REQUESTS));
 /// Probes have their own limit, so that other callers cannot make them fail.
-static PROBE_LIMITER: RequestLimiter = RequestLimiter::new(MAX_PEER_REQUESTS, MAX_PEER_REQUESTS);
+static PROBE_LIMITER: LazyLock<RequestLimiter> =
+    LazyLock::new(|| RequestLimiter::new(MAX_PEER_REQUESTS, MAX_PEER_REQUESTS));
 
 /// The first bytes of a TLS connection: a handshake record, and the major version.
 const TLS_HANDSHAKE_PREFIX: &[u8] = b"\x16\x03";
@@ -182,7 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn request_limit_spans_the_connections_of_a_caller() {
-        static LIMITER: RequestLimiter = RequestLimiter::new(10, 1);
+        static LIMITER: LazyLock<RequestLimiter> = LazyLock::new(|| RequestLimiter::new(10, 1));
         let context = context(Vec::new());
         let connect = || {
             let app = (LOCALHOST, 1).into();
