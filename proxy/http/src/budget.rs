@@ -114,6 +114,20 @@ impl Reservation {
         true
     }
 
+    /// Moves the reservation to another peer's share; false if that has no room. An empty one always moves.
+    pub(crate) fn try_transfer(&mut self, to: Option<PeerBucket>) -> bool {
+        if self.bytes > 0 && to != self.peer {
+            if !try_charge(to, self.bytes) {
+                return false;
+            }
+            if let Some(from) = self.peer {
+                peer_sum(from).fetch_sub(self.bytes, Ordering::Relaxed);
+            }
+        }
+        self.peer = to;
+        true
+    }
+
     /// Returns the reserved bytes to the budget.
     pub(crate) fn release(&mut self) {
         if self.bytes > 0 {

@@ -3,6 +3,7 @@
 use crate::error::ProxyError;
 use crate::event::RequestEvent;
 use crate::identity_header::IdentityHeader;
+use crate::limits::PeerBucket;
 use crate::selector::EndpointSelector;
 use futures::future::BoxFuture;
 use http::HeaderName;
@@ -49,6 +50,12 @@ pub trait Dispatch: Send {
 
     /// Whether the client's connection should end after this request, because its port is no longer handled as HTTP.
     fn closes_connection(&self) -> bool;
+
+    /// The client that a trusted proxy names, once the filters have begun. The request's buffers count against its share of the
+    /// buffer budget, instead of the connection's.
+    fn forwarded_peer(&self) -> Option<PeerBucket> {
+        None
+    }
 
     /// Counts a stream's unread data in the memory budget. The future completes if the stream must be reset.
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()>;

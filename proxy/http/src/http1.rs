@@ -234,7 +234,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             if !self.buffer.bytes.is_empty() {
                 break;
             }
-            self.buffer.release();
+            self.buffer.release(self.limits.peer);
             if !self.read_more(close).await? {
                 return Ok(None);
             }
@@ -371,6 +371,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         poll_fn(move |cx| {
             let action =
                 run.poll(filters, &RequestView::new(&self.buffer.bytes[..head.len]), plan, dispatch, cx);
+            if dispatch.forwarded_peer().is_some_and(|peer| !self.buffer.try_transfer(peer)) {
+                return Poll::Ready(Err(AfterRequest::Reply(budget::exhausted())));
+            }
             if action.is_ready() || run.has_response() {
                 return action.map_err(AfterRequest::Reply);
             }

@@ -66,6 +66,7 @@ struct TestProxy {
     connections: mpsc::UnboundedSender<DuplexStream>,
     /// How many streams were counted in the memory budget.
     tracked: Arc<AtomicUsize>,
+    forwarded_peer: Option<crate::PeerBucket>,
 }
 
 /// The connections that a proxy opens to its application.
@@ -91,6 +92,7 @@ impl TestProxy {
                 connect_time: None,
                 connections,
                 tracked,
+                forwarded_peer: None,
             },
             TestApp(accepted),
         )
@@ -166,6 +168,10 @@ impl Dispatch for TestProxy {
 
     fn closes_connection(&self) -> bool {
         false
+    }
+
+    fn forwarded_peer(&self) -> Option<crate::PeerBucket> {
+        self.forwarded_peer
     }
 
     fn track_buffer(&self, _: h2::FlowControl) -> BoxFuture<'static, ()> {

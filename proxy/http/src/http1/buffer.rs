@@ -61,11 +61,16 @@ impl RequestBuffer {
         Poll::Pending
     }
 
-    /// Frees the memory of an empty buffer, unless it is small.
-    pub(super) fn release(&mut self) {
+    /// Counts the buffer against another peer's share; false if that has no room.
+    pub(super) fn try_transfer(&mut self, to: PeerBucket) -> bool {
+        self.reservation.try_transfer(Some(to))
+    }
+
+    /// Frees the memory of an empty buffer, unless it is small. The next head counts against the share of `peer`.
+    pub(super) fn release(&mut self, peer: Option<PeerBucket>) {
         if self.bytes.capacity() > MAX_IDLE_CAPACITY {
             self.bytes = Vec::new();
-            self.reservation.release();
         }
+        self.reservation = Reservation::new(peer);
     }
 }

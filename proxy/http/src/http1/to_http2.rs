@@ -10,6 +10,7 @@ use crate::codec::{BodyFraming, ParseError, RequestHead};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
+use crate::limits::Limits;
 use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::repair::carrier;
 use crate::steps::{self, or_timeout, report};
@@ -44,7 +45,8 @@ pub(super) async fn open_stream(
         match checkout.await? {
             Ok(mut permit) => match permit.send(head, request.head.body == BodyFraming::None) {
                 Ok((response, send)) => {
-                    let body = BodyWriter::new(send, request.head.body, request.limits);
+                    let peer = dispatch.forwarded_peer().or(request.limits.peer);
+                    let body = BodyWriter::new(send, request.head.body, &Limits { peer, ..*request.limits });
                     return Ok(Box::new(Http2Upstream::new(request.head.clone(), body, response, permit)));
                 }
                 Err(error) if error.is_io() || error.is_go_away() => {

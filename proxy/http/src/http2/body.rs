@@ -108,9 +108,14 @@ pub(super) struct BodyForwarder {
 }
 
 impl BodyForwarder {
-    /// Keeps the sent data for a retry, and removes the identity header and the protected headers from the trailers.
-    pub(super) fn request(receive: RecvStream, peer: Option<PeerBucket>) -> Self {
-        BodyForwarder { is_request: true, replay: Some(ReplayCopy::new(peer)), ..Self::response(receive) }
+    /// Removes the identity header and the protected headers from the trailers.
+    pub(super) fn request(receive: RecvStream) -> Self {
+        BodyForwarder { is_request: true, ..Self::response(receive) }
+    }
+
+    /// Keeps the sent data for a retry. Call it before any data is sent.
+    pub(super) fn enable_replay(&mut self, peer: Option<PeerBucket>) {
+        self.replay = Some(ReplayCopy::new(peer));
     }
 
     pub(super) fn response(receive: RecvStream) -> Self {

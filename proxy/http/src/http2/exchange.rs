@@ -20,6 +20,7 @@ use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
 use crate::identity_header::remove_forged;
+use crate::limits::PeerBucket;
 use crate::plan::{LazyPlan, LocalResponse};
 use crate::pool::http1::PoolClient;
 use crate::pool::http2::{CheckoutError, StreamPermit};
@@ -112,7 +113,7 @@ pub(super) fn forward<'a, D: Dispatch>(
         dispatch,
         plan: LazyPlan::default(),
         respond,
-        request_body: BodyForwarder::request(body, client.limits.peer),
+        request_body: BodyForwarder::request(body),
         is_repeated: false,
         deliveries: 0,
         is_refused: false,
@@ -249,8 +250,13 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         Ok(())
     }
 
+    /// The request's share of the buffer budget.
+    fn peer(&self) -> Option<PeerBucket> {
+        self.dispatch.forwarded_peer().or(self.client.limits.peer)
+    }
+
     fn reserve_head(&self, head_bytes: usize) -> Result<Reservation, ProxyError> {
-        let mut reservation = Reservation::new(self.client.limits.peer);
+        let mut reservation = Reservation::new(self.peer());
         if !reservation.try_cover(head_bytes, Purpose::Head) {
             return Err(budget::exhausted());
         }
@@ -261,6 +267,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
         let head_bytes = head_size(&self.head);
         let _reservation = self.reserve_head(head_bytes)?;
+        self.request_body.enable_replay(self.peer());
         if self.is_grpc {
             self.deadline = grpc_retry::deadline(self.head.headers());
         }

@@ -3,7 +3,8 @@
 use super::http2::{Client, serve_app};
 use super::translation::read_body;
 use super::*;
-use crate::ProxyErrorKind;
+use crate::budget::{Purpose, Reservation};
+use crate::{PeerBucket, ProxyErrorKind};
 use http::{HeaderMap, Request, Response};
 use tokio::time::Instant;
 
@@ -126,4 +127,31 @@ async fn silent_client_does_not_delay_a_shutdown() {
     let ((proxy, _app), began) = (TestProxy::edge(UpstreamProtocol::Http1), Instant::now());
     read_to_close(&mut proxy.connect_edge_until(async {})).await;
     assert_eq!(began.elapsed().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_behind_a_trusted_proxy_have_separate_buffer_shares() {
+    let cookie = "a".repeat(40 * KIB);
+    let request = format!("GET / HTTP/1.1|Host: a|Cookie: {cookie}||");
+    let fill_share = |peer| {
+        let mut share = Reservation::new(Some(PeerBucket(peer)));
+        assert!(share.try_cover(16 * 1024 * KIB, Purpose::Head), "the share of {peer} is in use");
+        share
+    };
+    let (mut proxy, mut app) = TestProxy::edge(UpstreamProtocol::Http1);
+    (proxy.limits.peer, proxy.forwarded_peer) = (Some(PeerBucket(0)), Some(PeerBucket(1)));
+    let _heavy_client = fill_share(1);
+    let (mut http1, http2) = (proxy.connect_edge(), Client::new(proxy.connect_edge()).await);
+    send(&mut http1, &request).await;
+    assert!(received(&mut http1).await.starts_with("HTTP/1.1 503 "));
+    let (response, _) = http2.send(Request::get("https://a/").header("cookie", cookie), true);
+    assert_eq!(within(response).await.unwrap().status(), 503);
+
+    proxy.forwarded_peer = Some(PeerBucket(2));
+    let mut other = proxy.connect_edge();
+    send(&mut other, &request).await;
+    let mut server = app.accept().await;
+    assert!(received(&mut server).await == request);
+    // The waiting request takes nothing from the trusted proxy's share.
+    fill_share(0);
 }

@@ -202,6 +202,7 @@ impl<'d> RequestFilter<OutboundDispatch<'d>> for IngressFilter<'_> {
         let trusts = |peer| snapshot.ingress.as_ref().is_some_and(|ingress| ingress.trusts(peer));
         let forwarded = connection.peer.forwarded_client(context.request, trusts);
         let origin = forwarded.as_ref().unwrap_or(&connection.peer);
+        context.dispatch.set_client_address(origin.address);
         match normalize(context.request, context.head) {
             Ok(normalized) => {
                 self.begin_detail(context.dispatch, &normalized, origin, normalized.host());

@@ -10,9 +10,11 @@ use crate::telemetry::sinks::RequestDetail;
 use futures::future::BoxFuture;
 use http::HeaderName;
 use sealane_core::diagnostics::summary::ConnectionSide;
-use sealane_http::{AttemptTracker, Dispatch, EndedAttempt, RequestEvent};
+use sealane_http::{AttemptTracker, Dispatch, EndedAttempt, PeerBucket, RequestEvent};
 use sealane_route::matches::RouteRequest;
+use sealane_runtime::acceptor;
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The state of one request.
@@ -74,6 +76,11 @@ impl<'a> OutboundDispatch<'a> {
 
     pub(crate) fn detail(&mut self) -> Option<&mut RequestDetail> {
         self.recorder.detail.as_deref_mut()
+    }
+
+    /// Sets the address for affinity and the memory budgets. Behind a trusted proxy it is not the connection's.
+    pub(crate) fn set_client_address(&mut self, address: IpAddr) {
+        self.selector.client_address = address;
     }
 
     /// Closes the client's connection after this request if `is_last` is true.
@@ -139,11 +146,19 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
         self.is_last_request || self.client.is_remote() && self.client.context.drain.draining()
     }
 
+    fn forwarded_peer(&self) -> Option<PeerBucket> {
+        let address = self.selector.client_address;
+        (address != self.client.from.ip()).then(|| PeerBucket::of(acceptor::source(address)))
+    }
+
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
         let HttpClient { context, destination, service, .. } = self.client;
         // The clients of an ingress have separate shares, so that one cannot use up the budget of all.
-        let owner =
-            if destination.is_some() { service.to_string() } else { self.client.source().to_string() };
+        let owner = if destination.is_some() {
+            service.to_string()
+        } else {
+            acceptor::source(self.selector.client_address).to_string()
+        };
         context.memory_budget.track_until_revoked(owner.into(), true, flow)
     }
 }

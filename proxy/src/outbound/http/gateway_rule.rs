@@ -107,7 +107,6 @@ impl GatewayRule<'_> {
                 decision.apply_policy(&routing, Some(rule));
             }
         }
-        dispatch.selector.client_address = self.client;
         let action = decision.commit(plan, dispatch);
         let (selector, context) = (&mut dispatch.selector, dispatch.client.context);
         selector.backend_metrics = selector.backend.as_ref().map(|backend| metrics.get(context, backend));

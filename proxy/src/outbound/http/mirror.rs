@@ -5,6 +5,7 @@ use super::dispatch::OutboundDispatch;
 use super::selector::RequestBackend;
 use crate::telemetry::requests::MirrorResult;
 use sealane_http::{MirrorSender, forward_mirror, mirror_channel};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -12,7 +13,11 @@ use tokio::sync::Semaphore;
 static MIRRORS: Semaphore = Semaphore::const_new(1024);
 
 /// Starts the task of a mirror; `None` if the mirror is dropped. A test request is not mirrored.
-pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBackend>) -> Option<MirrorSender> {
+pub(super) fn start_mirror(
+    client: &HttpClient<'_>,
+    client_address: IpAddr,
+    backend: Option<RequestBackend>,
+) -> Option<MirrorSender> {
     if client.test.is_some() {
         return None;
     }
@@ -21,7 +26,8 @@ pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBacke
         context.metrics.requests.record_mirror(MirrorResult::Dropped);
         return None;
     };
-    let (sender, receiver) = mirror_channel(&client.limits());
+    let from = SocketAddr::new(client_address, from.port());
+    let (sender, receiver) = mirror_channel(&HttpClient { from, ..client.clone() }.limits());
     let (context, destination, delegated) =
         (Arc::clone(context), destination.cloned(), client.delegated.clone());
     tokio::spawn(async move {

@@ -123,7 +123,8 @@ impl RouteDecision {
             selector.backend = selector.backend.take().or(self.missing_backend);
             return FilterAction::Respond(response);
         }
-        for mirror in self.mirrors.into_iter().filter_map(|backend| start_mirror(client, backend)) {
+        let address = selector.client_address;
+        for mirror in self.mirrors.into_iter().filter_map(|backend| start_mirror(client, address, backend)) {
             plan.edit().mirrors.push(mirror);
         }
         FilterAction::Continue

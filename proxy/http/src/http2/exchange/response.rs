@@ -134,7 +134,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         upstream.permit.record_response();
         let mut body = BodyForwarder::response(body);
         if self.is_grpc && is_grpc(&head.headers) {
-            body.hold_incomplete_messages(self.client.limits.peer);
+            body.hold_incomplete_messages(self.peer());
         }
         let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
         Some(OpenResponse { body, send, upstream, unread: IdleTimer::default() })

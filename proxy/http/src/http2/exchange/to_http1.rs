@@ -43,7 +43,8 @@ fn websocket_key() -> Vec<u8> {
 impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Forwards the request and its response, and then the data of a WebSocket.
     pub(super) async fn forward_to_http1(&mut self, pooled: PoolClient) -> Result<(), ExchangeError> {
-        let (limits, key) = (&self.client.limits, is_websocket(&self.head).then(websocket_key));
+        let limits = &Limits { peer: self.peer(), ..self.client.limits };
+        let key = is_websocket(&self.head).then(websocket_key);
         let mut request = encode_request(&self.head, self.request_body.is_sent(), key.as_deref(), limits)
             .map_err(ProxyError::invalid_request)?;
         self.head = Request::default();
