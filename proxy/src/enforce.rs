@@ -21,7 +21,7 @@ use authorizer::AuthorizerFilter;
 use futures::future::BoxFuture;
 use http::HeaderName;
 use rate_limit::RateLimitFilter;
-use sealane_http::{FilterList, NoFilters, PeerBucket};
+use sealane_http::{FilterList, FilterStage, NoFilters, PeerBucket};
 use sealane_route::access::{AuthorizerCall, Denial, RequestDecision};
 use sealane_route::matches::RouteRequest;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ use std::sync::Arc;
 pub(crate) trait Enforcer<'a>: Clone + Send {
     /// What the policies protect, for messages.
     const PROTECTS: &'static str;
+    const RATE_LIMIT_STAGE: FilterStage = FilterStage::RateLimit;
 
     fn context(&self) -> &'a ProxyContext;
 
@@ -85,8 +86,9 @@ impl AsMut<AccessOutcome> for AccessOutcome {
     }
 }
 
-type AccessFilters<'a, E> = FilterList<FilterList<NoFilters, AccessFilter<'a, E>>, AuthorizerFilter<'a, E>>;
-pub(crate) type PolicyFilters<'a, E> = FilterList<AccessFilters<'a, E>, RateLimitFilter<E>>;
+type AfterAccess<'a, E, A, B> = FilterList<FilterList<FilterList<NoFilters, AccessFilter<'a, E>>, A>, B>;
+pub(crate) type PolicyFilters<'a, E> = AfterAccess<'a, E, AuthorizerFilter<'a, E>, RateLimitFilter<E>>;
+pub(crate) type EdgePolicyFilters<'a, E> = AfterAccess<'a, E, RateLimitFilter<E>, AuthorizerFilter<'a, E>>;
 
 pub(crate) fn policy_filters<'a, E: Enforcer<'a>>(
     enforcer: E,
@@ -95,6 +97,16 @@ pub(crate) fn policy_filters<'a, E: Enforcer<'a>>(
     let authorizer = AuthorizerFilter::new(enforcer.clone(), policy.protected_headers.clone());
     let rate_limit = RateLimitFilter { enforcer: enforcer.clone(), limiter: policy.limiter.clone() };
     FilterList::of(AccessFilter::new(enforcer, policy)).then(authorizer).then(rate_limit)
+}
+
+/// Like [`policy_filters`], but the rate limit comes before the authorizer.
+pub(crate) fn edge_policy_filters<'a, E: Enforcer<'a>>(
+    enforcer: E,
+    policy: Arc<CallerPolicy>,
+) -> EdgePolicyFilters<'a, E> {
+    let rate_limit = RateLimitFilter { enforcer: enforcer.clone(), limiter: policy.limiter.clone() };
+    let authorizer = AuthorizerFilter::new(enforcer.clone(), policy.protected_headers.clone());
+    FilterList::of(AccessFilter::new(enforcer, policy)).then(rate_limit).then(authorizer)
 }
 
 /// Waits until `is_allowed` is false. It is asked now, and after each change of the configuration.

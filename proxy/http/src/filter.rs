@@ -15,9 +15,11 @@ pub enum FilterStage {
     Telemetry,
     /// Access rules.
     Access,
+    /// A Gateway's rate limit. It protects the authorizer too, because anyone can send requests.
+    EdgeRateLimit,
     /// The external authorizer of the access rule that matched.
     Authorizer,
-    /// Rate limits. A denied request takes no token.
+    /// A pod's rate limit. A denied request takes no token.
     RateLimit,
     /// Routes.
     Route,

@@ -21,7 +21,7 @@ pub(crate) struct RateLimitFilter<E> {
 }
 
 impl<'a, E: Enforcer<'a>, D> RequestFilter<D> for RateLimitFilter<E> {
-    const STAGE: FilterStage = FilterStage::RateLimit;
+    const STAGE: FilterStage = E::RATE_LIMIT_STAGE;
 
     fn poll_request(
         &mut self,

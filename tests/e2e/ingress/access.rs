@@ -75,7 +75,7 @@ async fn read_head(stream: &mut TcpStream) -> Result<String> {
     Ok(String::from_utf8(head)?.to_lowercase())
 }
 
-/// Accepts every request and upgrade, and repeats its head in `X-Seen`.
+/// Accepts every request and upgrade but those for `/refused`, and repeats its head in `X-Seen`.
 async fn serve(listener: TcpListener) {
     let mut connections = JoinSet::new();
     while let Ok((mut stream, _)) = listener.accept().await {
@@ -83,6 +83,7 @@ async fn serve(listener: TcpListener) {
             while let Ok(head) = read_head(&mut stream).await {
                 let start = match head.contains("websocket") {
                     true => "101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket",
+                    false if head.contains("/refused") => "403 Forbidden\r\nContent-Length: 0",
                     false => "200 OK\r\nContent-Length: 0",
                 };
                 let seen = head.replace("\r\n", "|");
@@ -193,6 +194,11 @@ pub(super) async fn check_who_may_enter(
     wait::until_true("each request gets its response", WAIT_TIMEOUT, are_decided).await?;
     wait_for_output(federation, &["explain", &format!("http://other.test:{HTTP_PORT}/app")], "shop/entry")
         .await?;
+
+    apply_policy(cluster, "TrafficPolicy", json!({"rateLimit": {"perCaller": 1}}))?;
+    let is_limited =
+        async || Ok(send(http, "GET /app/refused", "Host: sso.test").await?.0.starts_with("http/1.1 429"));
+    wait::until_true("the rate limit protects the authorizer", WAIT_TIMEOUT, is_limited).await?;
 
     apply_policy(cluster, "AccessPolicy", json!({"rules": [{"deny": {"addresses": ["192.0.2"]}}]}))?;
     wait_for_response(http, "Host: b.corp.test", "http/1.1 403").await

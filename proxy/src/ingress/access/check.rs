@@ -2,7 +2,7 @@
 
 use super::client::{ClientAccess, IngressEnforcer};
 use crate::config::snapshot::ConfigSnapshot;
-use crate::enforce::{AccessOutcome, PolicyFilters, policy_filters};
+use crate::enforce::{AccessOutcome, EdgePolicyFilters, edge_policy_filters};
 use sealane_http::{FilterAction, FilterContext, LazyPlan, RequestFields, RequestFilter};
 use sealane_route::matches::RouteRequest;
 use std::net::IpAddr;
@@ -21,9 +21,9 @@ pub(crate) struct AccessInput<'a> {
     pub(crate) answers_preflight: bool,
 }
 
-/// The access rules, the authorizer and the rate limit of one request.
+/// The access rules, the rate limit and the authorizer of one request.
 pub(crate) struct AccessCheck<'a> {
-    filters: PolicyFilters<'a, IngressEnforcer<'a>>,
+    filters: EdgePolicyFilters<'a, IngressEnforcer<'a>>,
     outcome: AccessOutcome,
 }
 
@@ -43,7 +43,7 @@ impl ClientAccess {
         let policy = Arc::clone(&selection.policy);
         let enforcer = IngressEnforcer { connection: self, selection, is_https, answers_preflight };
         Some(Box::new(AccessCheck {
-            filters: policy_filters(enforcer, policy),
+            filters: edge_policy_filters(enforcer, policy),
             outcome: AccessOutcome::default(),
         }))
     }

@@ -13,7 +13,7 @@ use crate::enforce::{
 };
 use crate::outbound::http::authorizer::AuthorizerClient;
 use futures::future::BoxFuture;
-use sealane_http::PeerBucket;
+use sealane_http::{FilterStage, PeerBucket};
 use sealane_route::access::{Denial, OutsideClient, PolicyMode};
 use sealane_route::matches::RouteRequest;
 use sealane_runtime::acceptor;
@@ -158,6 +158,7 @@ pub(super) struct IngressEnforcer<'a> {
 
 impl<'a> Enforcer<'a> for IngressEnforcer<'a> {
     const PROTECTS: &'static str = "Gateway";
+    const RATE_LIMIT_STAGE: FilterStage = FilterStage::EdgeRateLimit;
 
     fn context(&self) -> &'a ProxyContext {
         &self.connection.context
