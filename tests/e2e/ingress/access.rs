@@ -195,6 +195,8 @@ pub(super) async fn check_who_may_enter(
     wait_for_output(federation, &["explain", &format!("http://other.test:{HTTP_PORT}/app")], "shop/entry")
         .await?;
 
+    wait_for_output(federation, &["stat", "-o", "json"], r#""counts_connections": true"#).await?;
+
     apply_policy(cluster, "TrafficPolicy", json!({"rateLimit": {"perCaller": 1}}))?;
     let is_limited =
         async || Ok(send(http, "GET /app/refused", "Host: sso.test").await?.0.starts_with("http/1.1 429"));

@@ -12,6 +12,9 @@ pub fn is_ingress_workload(name: &str) -> bool {
 
 /// Whether the outside client caused the error. A backend that denies or limits the ingress itself is not such a case.
 pub(super) fn is_client_fault(error: &ProxyErrorCount) -> bool {
+    if error.is_denied_connection() && is_ingress_workload(&error.edge.workload) {
+        return true;
+    }
     let is_at_caller = error.edge.side == ConnectionSide::Calling;
     is_ingress_workload(if is_at_caller { &error.edge.workload } else { &error.edge.peer_workload })
         && match error.cause {

@@ -52,7 +52,8 @@ fn report(context: &ProxyContext, decision: &RequestDecision) {
     record_violation(context, denials, outcome);
     if let Some((first, ingress)) = decision.denied.first().zip(context.current.load().ingress.as_ref()) {
         let requests = &context.metrics.requests;
-        let edge = requests.edges.service(ConnectionSide::Calling, &ingress.service).edge(EdgeRef::default());
+        // The called side is what marks a denial as one of a connection, as at a pod.
+        let edge = requests.edges.service(ConnectionSide::Called, &ingress.service).edge(EdgeRef::default());
         requests
             .proxy_errors
             .record(edge, &ProxyError::new(ProxyErrorKind::Denied, &describe(denials)).denied_by(first));
