@@ -558,6 +558,9 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
             lease.on_answered();
         }
         if is_complete && !std::mem::replace(&mut was_complete, true) {
+            if let Some(status) = upstream.grpc_status() {
+                report(dispatch, RequestEvent::GrpcStatus(status));
+            }
             report(dispatch, RequestEvent::ResponseEnd);
         }
         if is_complete && (request.is_sent() || response.is_upgrade() || response.declines_body()) {

@@ -19,6 +19,7 @@ mod fair_share;
 mod filter;
 mod frame;
 mod frame_size;
+mod grpc;
 mod hpack;
 pub mod http1;
 pub mod http2;

@@ -29,6 +29,11 @@ pub trait UpstreamStream: AsyncBufRead + AsyncWrite + Any + Unpin + Send {
         false
     }
 
+    /// For a gRPC request on an HTTP/2 stream: the status of its complete response.
+    fn grpc_status(&self) -> Option<u8> {
+        None
+    }
+
     /// Whether the connection may carry another request.
     fn is_reusable(&mut self) -> bool;
 

@@ -66,6 +66,7 @@ struct TestProxy {
     connections: mpsc::UnboundedSender<DuplexStream>,
     /// How many streams were counted in the memory budget.
     tracked: Arc<AtomicUsize>,
+    grpc_statuses: Arc<std::sync::Mutex<Vec<u8>>>,
     forwarded_peer: Option<crate::PeerBucket>,
 }
 
@@ -92,6 +93,7 @@ impl TestProxy {
                 connect_time: None,
                 connections,
                 tracked,
+                grpc_statuses: Arc::default(),
                 forwarded_peer: None,
             },
             TestApp(accepted),
@@ -160,7 +162,11 @@ impl Dispatch for TestProxy {
         self
     }
 
-    fn record(&mut self, _: RequestEvent<'_>) {}
+    fn record(&mut self, event: RequestEvent<'_>) {
+        if let RequestEvent::GrpcStatus(status) = event {
+            self.grpc_statuses.lock().unwrap().push(status);
+        }
+    }
 
     fn identity_header(&self) -> Option<&IdentityHeader> {
         self.identity.as_ref()

@@ -4,6 +4,7 @@ use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::codec::translate::{BodyEncoder, decode_trailers};
 use crate::codec::{BodyFraming, BodyScanner};
 use crate::frame_size::FrameSizer;
+use crate::grpc::grpc_status;
 use crate::limits::Limits;
 use bytes::Bytes;
 use h2::SendStream;
@@ -66,6 +67,8 @@ impl BodyReader {
 /// Sends an HTTP/1 body on an HTTP/2 stream. It takes payload only as fast as the stream's window allows.
 pub(crate) struct BodyWriter {
     pub(crate) send: SendStream<Bytes>,
+    /// The gRPC status in the trailers.
+    pub(crate) grpc_status: Option<u8>,
     scanner: BodyScanner,
     sizer: FrameSizer,
     trailers: Vec<u8>,
@@ -77,6 +80,7 @@ impl BodyWriter {
     pub(crate) fn new(send: SendStream<Bytes>, framing: BodyFraming, limits: &Limits) -> Self {
         BodyWriter {
             send,
+            grpc_status: None,
             scanner: BodyScanner::response(framing, limits),
             sizer: FrameSizer::new(),
             trailers: Vec::new(),
@@ -112,7 +116,10 @@ impl BodyWriter {
         if length > 0 && self.is_done() {
             let sent = match decode_trailers(&self.trailers).map_err(io::Error::other)? {
                 trailers if trailers.is_empty() => self.send.send_data(Bytes::new(), true),
-                trailers => self.send.send_trailers(trailers),
+                trailers => {
+                    self.grpc_status = grpc_status(&trailers);
+                    self.send.send_trailers(trailers)
+                }
             };
             sent.map_err(io::Error::other)?;
         }

@@ -10,8 +10,11 @@ use crate::codec::{BodyFraming, ParseError, RequestHead};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
+use crate::grpc::{grpc_status, is_grpc};
 use crate::limits::Limits;
+use crate::plan::{edit_header_map, hide_details};
 use crate::pool::http2::{CheckoutError, StreamPermit};
+use crate::proxy_status::ProxyStatus;
 use crate::repair::carrier;
 use crate::steps::{self, or_timeout, report};
 use crate::stream::UpstreamStream;
@@ -42,12 +45,14 @@ pub(super) async fn open_stream(
             let permit = pools.poll_checkout_for_head(size, dispatch.selector(), &picked, &mut pending, cx);
             or_timeout(permit.map(Ok), dispatch, cx)
         });
+        let is_grpc = is_grpc(head.headers());
         match checkout.await? {
             Ok(mut permit) => match permit.send(head, request.head.body == BodyFraming::None) {
                 Ok((response, send)) => {
                     let peer = dispatch.forwarded_peer().or(request.limits.peer);
                     let body = BodyWriter::new(send, request.head.body, &Limits { peer, ..*request.limits });
-                    return Ok(Box::new(Http2Upstream::new(request.head.clone(), body, response, permit)));
+                    let upstream = Http2Upstream::new(request.head.clone(), body, response, permit);
+                    return Ok(Box::new(Http2Upstream { is_grpc, ..upstream }));
                 }
                 Err(error) if error.is_io() || error.is_go_away() => {
                     permit.retire_connection();
@@ -82,6 +87,8 @@ struct Http2Upstream {
     consumed: usize,
     credit: usize,
     permit: StreamPermit,
+    is_grpc: bool,
+    grpc_status: Option<u8>,
 }
 
 impl Http2Upstream {
@@ -96,6 +103,8 @@ impl Http2Upstream {
             consumed: 0,
             credit: 0,
             permit,
+            is_grpc: false,
+            grpc_status: None,
         }
     }
 
@@ -123,6 +132,15 @@ impl Http2Upstream {
             }
             let (mut head, body) = ready!(Pin::new(response).poll(cx))?.into_parts();
             carrier::restore_response(&mut head);
+            self.grpc_status = grpc_status(&head.headers);
+            // The HTTP/1 engine hides a sidecar's details only if the HTTP status is an error.
+            if head.status.is_success()
+                && let Some(error) =
+                    ProxyStatus::of_http2(&head.headers, head.status.as_u16(), self.grpc_status)
+            {
+                let edits = hide_details(error);
+                edit_header_map(&mut head.headers, &edits);
+            }
             let framing =
                 encode_response(&Response::from_parts(head, ()), body.is_end_stream(), &self.request, out);
             self.response = ResponseState::Body(body, BodyEncoder::new(framing.map_err(malformed)?));
@@ -132,7 +150,9 @@ impl Http2Upstream {
                 self.credit += data.len();
                 encoder.data(&data, out).map_err(malformed)?;
             }
-            encoder.end(ready!(body.poll_trailers(cx))?.as_ref(), out).map_err(malformed)?;
+            let trailers = ready!(body.poll_trailers(cx))?;
+            self.grpc_status = trailers.as_ref().and_then(grpc_status).or(self.grpc_status);
+            encoder.end(trailers.as_ref(), out).map_err(malformed)?;
             self.response = ResponseState::Done;
             if self.body.is_done() {
                 self.permit.record_end();
@@ -161,6 +181,10 @@ impl UpstreamStream for Http2Upstream {
         self.error().is_some_and(|error| {
             error.is_go_away() && error.is_remote() || error.is_io() && self.permit.is_reused
         })
+    }
+
+    fn grpc_status(&self) -> Option<u8> {
+        self.grpc_status.filter(|_| self.is_grpc)
     }
 
     fn is_reusable(&mut self) -> bool {

@@ -10,6 +10,7 @@ use crate::dispatch::Dispatch;
 use crate::error::ProxyError;
 use crate::event::RequestEvent;
 use crate::frame_size::FrameSizer;
+use crate::grpc::grpc_status;
 use crate::identity_header::remove_forged;
 use crate::idle::IdleTimer;
 use crate::limits::PeerBucket;
@@ -19,7 +20,7 @@ use crate::translated_body::{BodyPart, MAX_PART_BYTES};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, HeaderName, Request};
+use http::{HeaderMap, Request};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -27,12 +28,6 @@ use std::time::Duration;
 const MIN_CREDIT_BYTES: usize = 16 * 1024;
 /// A stream that buffers this much is counted in the proxy's memory budget.
 const TRACKED_BUFFER_BYTES: usize = 16 * 1024;
-
-static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-
-pub(super) fn grpc_status(headers: &HeaderMap) -> Option<u8> {
-    headers.get(&GRPC_STATUS)?.to_str().ok()?.parse().ok()
-}
 
 /// The event for a response head, if it is an error of the called sidecar.
 pub(super) fn sidecar_error(

@@ -5,7 +5,7 @@ mod response;
 mod to_http1;
 
 use super::ClientConnection;
-use super::body::{BodyError, BodyForwarder, grpc_status};
+use super::body::{BodyError, BodyForwarder};
 use super::edit::{RequestView, check_host, edit_request};
 use super::go_away::GoAwayReason;
 use super::grpc_retry;
@@ -19,6 +19,7 @@ use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
+use crate::grpc::{grpc_status, is_grpc};
 use crate::identity_header::remove_forged;
 use crate::limits::PeerBucket;
 use crate::plan::{LazyPlan, LocalResponse};
@@ -32,8 +33,7 @@ use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Method, Request, Response};
+use http::{Method, Request, Response};
 use sealane_balance::retry::{
     Pushback, RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry,
 };
@@ -161,10 +161,6 @@ pub(super) fn forward<'a, D: Dispatch>(
         };
         aborting.await;
     }
-}
-
-fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 fn request_error(error: BodyError) -> ExchangeError {

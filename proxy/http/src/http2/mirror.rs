@@ -1,11 +1,12 @@
 //! Sends the copy of an HTTP/2 request to a mirror, in one attempt, and discards the response.
 
 use super::ClientPools;
-use super::body::{grpc_status, sidecar_error};
+use super::body::sidecar_error;
 use super::exchange::report_broken;
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::frame_size::{FrameSizer, StreamClosed};
+use crate::grpc::grpc_status;
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
 use crate::pool::http2::CheckoutError;

@@ -1,11 +1,11 @@
 //! Sends a unary gRPC subrequest over a shared connection.
 
 use super::ClientPools;
-use super::body::grpc_status;
 use super::exchange::{report_broken, reset_reason, upstream_error};
 use crate::dispatch::Dispatch;
 use crate::error::ProxyError;
 use crate::event::{AttemptFailure, RequestEvent};
+use crate::grpc::grpc_status;
 use crate::limits::Limits;
 use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::proxy_status::ProxyStatus;

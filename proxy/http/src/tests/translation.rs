@@ -1,6 +1,6 @@
 //! Public clients whose backend speaks the other HTTP version.
 
-use super::http2::{Client, serve_app};
+use super::http2::{Client, headers, serve_app};
 use super::*;
 use crate::{forward_mirror, mirror_channel};
 use bytes::Bytes;
@@ -171,4 +171,35 @@ async fn copy_of_a_stream_reaches_an_http1_mirror() {
     assert_eq!(received(&mut server).await, "POST / HTTP/1.1|host: a|transfer-encoding: chunked||2|hi|0||");
     send(&mut server, "HTTP/1.1 204 No Content||").await;
     assert!(within(mirror).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn grpc_status_of_an_http1_backend_is_reported() {
+    for rest in ["grpc-status: 13|Content-Length: 0||", "Transfer-Encoding: chunked||0|grpc-status: 13||"] {
+        let (proxy, mut app) = TestProxy::edge(UpstreamProtocol::Http1);
+        let client = Client::new(proxy.connect_edge()).await;
+        let _open = client.send(Request::post("https://a/").header("content-type", "application/grpc"), true);
+        let mut server = app.accept().await;
+        received(&mut server).await;
+        send(&mut server, &format!("HTTP/1.1 200 OK|{rest}")).await;
+        settle().await;
+        assert_eq!(*proxy.grpc_statuses.lock().unwrap(), [13], "{rest}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn grpc_status_for_an_http1_client_is_reported_without_a_sidecars_details() {
+    let (proxy, app) = TestProxy::edge(UpstreamProtocol::Http2);
+    let (mut client, mut app) = (proxy.connect_edge(), serve_app(app));
+    let request = "POST / HTTP/1.1|Host: a|Content-Type: application/grpc||";
+    send(&mut client, request).await;
+    let mut body = within(app.recv()).await.unwrap().2.send_response(Response::new(()), false).unwrap();
+    body.send_trailers(headers(&[("grpc-status", "13")])).unwrap();
+    received(&mut client).await;
+    send(&mut client, request).await;
+    let denial = ProxyError::new(crate::ProxyErrorKind::Denied, "secret").to_http2(true);
+    within(app.recv()).await.unwrap().2.send_response(denial, true).unwrap();
+    let reply = received(&mut client).await;
+    assert!(reply.contains("grpc-status: 7") && !reply.contains("secret"), "{reply}");
+    assert_eq!(*proxy.grpc_statuses.lock().unwrap(), [13, 7]);
 }

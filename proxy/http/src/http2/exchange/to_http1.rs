@@ -6,13 +6,16 @@ use crate::codec::translate::{decode_response, encode_request};
 use crate::codec::{BodyFraming, ParseError, RequestHead, parse_response};
 use crate::dispatch::Dispatch;
 use crate::error::ProxyError;
+use crate::event::RequestEvent;
 use crate::filter::RequestFilter;
+use crate::grpc::grpc_status;
 use crate::http1::{ConnectionEnd, forward_translated};
 use crate::http2::body::BodyForwarder;
 use crate::idle::IdleTimer;
 use crate::limits::Limits;
 use crate::pool::http1::PoolClient;
 use crate::pool::http2::lock;
+use crate::steps::report;
 use crate::translated_body::{BodyReader, BodyWriter};
 use bytes::Bytes;
 use h2::Reason;
@@ -65,6 +68,8 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             writer: None,
             unread: IdleTimer::default(),
             error: None,
+            is_grpc: self.is_grpc,
+            grpc_status: None,
         });
         let ended = {
             let mut forwarding = pin!(async {
@@ -89,7 +94,12 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             })
             .await
         };
-        lock(&stream).finish(ended)
+        let mut stream = lock(&stream);
+        let in_trailers = stream.writer.as_ref().and_then(|writer| writer.grpc_status);
+        if let Some(status) = in_trailers.or(stream.grpc_status).filter(|_| stream.is_grpc) {
+            report(dispatch, RequestEvent::GrpcStatus(status));
+        }
+        stream.finish(ended)
     }
 }
 
@@ -105,6 +115,9 @@ struct TranslatedStream<'a> {
     unread: IdleTimer,
     /// Why the response's head was not sent.
     error: Option<ExchangeError>,
+    is_grpc: bool,
+    /// The gRPC status in the response's head.
+    grpc_status: Option<u8>,
 }
 
 impl TranslatedStream<'_> {
@@ -147,6 +160,9 @@ impl TranslatedStream<'_> {
             }
             _ => head.body,
         };
+        if self.is_grpc {
+            self.grpc_status = grpc_status(response.headers());
+        }
         let send = self.respond.send_response(response, framing == BodyFraming::None);
         self.writer =
             Some(BodyWriter::new(send.map_err(|error| cancelled(Err(error)))?, framing, self.limits));
