@@ -62,34 +62,39 @@ pub(super) async fn problems_with_input(
 }
 
 /// The federation's problems that are the same for every API caller. One request computes them while concurrent ones wait.
-async fn shared_problems(serving: &ServerContext, collected: &Arc<CollectedObservations>) -> Vec<Problem> {
+pub(crate) async fn shared_problems(
+    serving: &ServerContext,
+    collected: &Arc<CollectedObservations>,
+) -> Vec<Problem> {
     let mut latest = serving.problem_cache.latest.lock().await;
-    if Arc::ptr_eq(&latest.from, collected) {
+    let has_leader = serving.replica.status().borrow().leader.is_some();
+    if Arc::ptr_eq(&latest.from, collected) && latest.has_leader == has_leader {
         return latest.problems.clone();
     }
     let (serving_clone, from) = (serving.clone(), collected.clone());
     // Use a blocking thread, because there may be many services and clusters.
-    let problems = match tokio::task::spawn_blocking(move || diagnose(&serving_clone, &from)).await {
-        Ok(problems) => problems,
-        // Propagate a panic in the diagnosis: an empty problem list would be worse than no response.
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => resume_unwind(panic),
-            // The task was cancelled because the process is exiting.
-            Err(_) => std::future::pending().await,
-        },
-    };
-    *latest = CachedProblems { from: collected.clone(), problems: problems.clone() };
+    let problems =
+        match tokio::task::spawn_blocking(move || diagnose(&serving_clone, &from, has_leader)).await {
+            Ok(problems) => problems,
+            // Propagate a panic in the diagnosis: an empty problem list would be worse than no response.
+            Err(error) => match error.try_into_panic() {
+                Ok(panic) => resume_unwind(panic),
+                // The task was cancelled because the process is exiting.
+                Err(_) => std::future::pending().await,
+            },
+        };
+    *latest = CachedProblems { from: collected.clone(), has_leader, problems: problems.clone() };
     problems
 }
 
-fn diagnose(serving: &ServerContext, collected: &CollectedObservations) -> Vec<Problem> {
-    let (state, raft) = (serving.state(), serving.replica.status().borrow().clone());
+fn diagnose(serving: &ServerContext, collected: &CollectedObservations, has_leader: bool) -> Vec<Problem> {
+    let state = serving.state();
     let now = now(serving, clock_offset(serving, collected));
     let ago = |at: Instant| Millis(now.0.saturating_sub(clock::millis(at.elapsed())));
     let facts = DiagnosisInput {
         state: &state,
         now,
-        has_leader: raft.leader.is_some(),
+        has_leader,
         self_suspicion_since: serving.leasing.suspected().map(ago),
         servers: collected.servers.clone(),
         clusters: collected.clusters.clone(),

@@ -19,6 +19,8 @@ pub(crate) struct ProblemCache {
 #[derive(Debug, Default)]
 pub(crate) struct CachedProblems {
     pub(crate) from: Arc<CollectedObservations>,
+    /// Whether this server knew a leader. That can change while `from` is still cached.
+    pub(crate) has_leader: bool,
     pub(crate) problems: Vec<Problem>,
 }
 

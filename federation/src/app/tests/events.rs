@@ -1,10 +1,12 @@
 //! Tests of the server-sent event stream, as a browser receives it.
 
 use super::harness::{TEST_TIMEOUT, TestServers};
+use crate::rest::problems::shared_problems;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use sealane_api::{FoundProblems, NewRevision, NewTraffic};
 use sealane_core::time::Revision;
+use sealane_diagnostics::problem::Code;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -79,9 +81,16 @@ async fn event_stream_reports_changes_and_resumes() {
 async fn events_are_sent_without_a_leader() {
     let mut bench = TestServers::new().await;
     let other = bench.add_server().await;
+    let collected = bench.servers[&1].serving.summaries.collect().await;
+    shared_problems(&bench.servers[&1].serving, &collected).await;
     bench.servers.remove(&other).unwrap().stop().await;
     let mut status = bench.replica(1).status();
     timeout(TEST_TIMEOUT, status.wait_for(|status| status.leader.is_none())).await.unwrap().unwrap();
+    let problems = shared_problems(&bench.servers[&1].serving, &collected).await;
+    assert!(
+        problems.iter().any(|problem| problem.code == Code::NoMajority),
+        "a stale diagnosis: {problems:?}"
+    );
     let mut reader = EventStreamReader::new(&bench, 1, &[]).await;
     reader.revision().await;
     let found: FoundProblems = reader.of("problems").await;
