@@ -63,10 +63,14 @@ impl RequestTotals {
         share_level(self.failures, self.completed())
     }
 
+    /// The refusals that may be a fault.
+    pub(crate) fn refused_in_mesh(&self) -> u64 {
+        self.refused.saturating_sub(self.refused_at_ingress)
+    }
+
     /// Refusals are at most a warning, because the mesh does what it was configured to do.
     pub(crate) fn refusal_level(&self) -> HealthLevel {
-        share_level(self.refused.saturating_sub(self.refused_at_ingress), self.requests)
-            .max(HealthLevel::Warning)
+        share_level(self.refused_in_mesh(), self.requests).max(HealthLevel::Warning)
     }
 
     pub(crate) fn level(&self) -> HealthLevel {

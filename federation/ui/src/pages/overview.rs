@@ -49,9 +49,11 @@ pub(crate) async fn page(client: PageApiClient, RawQuery(query): RawQuery) -> Re
         @if rows.is_empty() { p.soft { "No service is exported or has requests yet." } }
         @else { p { a href="/ui/services" { "All services" } " · " a href="/ui/graph" { "Service graph" } } }
     };
+    // The rows by service count a routed request twice, but only they show which refusals are a Gateway's.
+    let refused_at_ingress = RequestTotals::of(&by_service.rows).refused_at_ingress;
+    let totals = RequestTotals { refused_at_ingress, ..RequestTotals::of(&by_cluster.rows) };
     let content = html! {
-        // The rows by service count a routed request twice, so the totals come from the rows by cluster.
-        dl.tiles { (health_tiles(&problems, &rows, &clusters.clusters)) (requests::tiles(&RequestTotals::of(&by_cluster.rows))) }
+        dl.tiles { (health_tiles(&problems, &rows, &clusters.clusters)) (requests::tiles(&totals)) }
         @if clusters.clusters.is_empty() { (super::clusters::join_hint()) }
         div class=[(!problems.problems.is_empty()).then_some("columns overview")] {
             (panel("problems", "Problems", top_problems(&problems, now)))

@@ -63,11 +63,14 @@ pub(crate) fn success(totals: &RequestTotals) -> String {
 
 /// The tiles for the rate, the success rate and the refusals.
 pub(crate) fn tiles(totals: &RequestTotals) -> Markup {
-    let stats = totals.stats();
+    let (stats, refused) = (totals.stats(), totals.refused_in_mesh());
     html! {
         (tile(HealthLevel::Good, "Requests/s", stats.rate_text(), format!("{} in the last minute", totals.requests)))
         (tile(totals.failure_level(), "Success rate", success(totals), format!("{} failed", count(totals.failures as usize, "request"))))
-        (tile(totals.refusal_level(), "Refused by the mesh", percent(stats.refused_rate), count(totals.refused as usize, "request")))
+        (tile(totals.refusal_level(), "Refused by the mesh", percent(totals.share(refused)), html! {
+            (count(refused as usize, "request"))
+            @if totals.refused_at_ingress > 0 { "; Gateways refused " (totals.refused_at_ingress) " from outside" }
+        }))
     }
 }
 

@@ -104,6 +104,21 @@ async fn the_dialled_service_shows_the_problem_and_the_ejected_pod_of_its_canary
     assert_reads(&page("/ui/services/shop/crat", failing_canary).await, &["404"]);
 }
 
+#[tokio::test]
+async fn refused_outside_clients_are_no_fault_in_the_overview() {
+    let html = page("/ui/", |path| match path.split('&').next()? {
+        "requests?by=service" => Some(rows(&[row("shop/sealane-ingress-public", json!({"refused": 50}))])),
+        "requests?by=cluster" => Some(rows(&[row("", json!({"service": null, "refused": 50}))])),
+        _ => failing_canary(path),
+    })
+    .await;
+    assert_reads(
+        &html,
+        &["Success rate 100%", "Refused by the mesh 0% 0 requests; Gateways refused 50 from outside"],
+    );
+    assert!(html.contains(r#"<div class="tile good"><dt>Refused by the mesh"#), "{html}");
+}
+
 /// Every text of every response has markup and control characters.
 fn markup_everywhere(path: &str) -> Option<Value> {
     let evil = hostile_name();
