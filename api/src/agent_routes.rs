@@ -148,15 +148,32 @@ pub struct ReplicaRollout {
 pub struct ObjectRollout {
     /// The cluster's own object of this name.
     pub own: Option<OwnObject>,
-    /// Whether the query's document names one of Sealane's Gateways or ListenerSets in this cluster.
+    /// Who controls the Gateways that the query's document names.
     #[serde(default)]
-    pub has_gateway: bool,
+    pub gateway: GatewayController,
     /// Set if the cluster is known to have no such object.
     pub absence: Option<ObjectAbsence>,
     /// The objects of this name that other clusters sent.
     pub received: Vec<ReceivedObject>,
     /// The proxies that have another version than the replica.
     pub lagging: LaggingProxies,
+}
+
+/// Who controls a route's Gateway. Of several parents or clusters, the greatest value decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GatewayController {
+    /// The route names no Gateway, or the agent runs none.
+    #[default]
+    NotApplicable,
+    /// The Gateway does not exist yet.
+    Missing,
+    /// The agent did not answer, or has not listed the Gateways yet.
+    Unknown,
+    /// Another controller.
+    Other,
+    /// Sealane.
+    Sealane,
 }
 
 /// An object of the agent's own cluster.

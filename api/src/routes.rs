@@ -78,6 +78,8 @@ pub enum ObjectAbsence {
     NotFound,
     /// The manifests that the agent has read do not have it. The agent may not have read a new file yet.
     NotInManifests,
+    /// The route is only for Gateways, and none of them exists.
+    GatewayNotFound,
 }
 
 /// The proxies that have not applied an object or a revision.

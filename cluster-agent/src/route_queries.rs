@@ -18,10 +18,10 @@ pub use absence::ObjectSource;
 pub use list::ListSources;
 
 use crate::proxy_api::registry::ProxyRegistry;
-use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::index::{ClusterIndex, IngressSync};
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
-use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument};
+use sealane_api::agent_routes::{GatewayController, RouteAnswer, RouteQuery, RoutingDocument};
 use sealane_core::name::{ClusterName, Namespace, PodKey};
 use sealane_core::time::Millis;
 use sealane_route::kind::ObjectKind;
@@ -83,8 +83,10 @@ impl RouteQuerySources {
                     .map(|(key, _)| key.clone())
                     .collect();
                 let absences = tokio::runtime::Handle::current().block_on(self.source.absences(lacking));
+                let is_listing = ingress.is_none() && *index().ingress.sync() != IngressSync::Disabled;
                 for (object, key) in rollout.objects.iter_mut().zip(&keys) {
                     object.absence = absences.get(key).copied();
+                    object.gateway = if is_listing { GatewayController::Unknown } else { object.gateway };
                 }
                 RouteAnswer::Rollout(rollout)
             }

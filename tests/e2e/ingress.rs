@@ -1,6 +1,7 @@
 //! Tests a Gateway from its manifests to an HTTPS client. Its backends are in another network.
 
 mod access;
+mod pipeline;
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::http::{self, Greeting, KeepAliveConnection};
@@ -72,6 +73,8 @@ fn a_gateway_follows_its_routes_and_certificates() {
         let mut open = gateway.connect().await?;
         ensure!(responder(&mut open).await? == "west/cart-v1");
 
+        pipeline::check_foreign_routes_are_refused(&federation, &east, &lab.path().join("route.yaml"))
+            .await?;
         east.apply("canary", CANARY)?;
         inside.wait_for_share("west/cart-v2", 100).await?;
         outside.wait_for_share("west/cart-v2", 100).await?;

@@ -34,7 +34,7 @@ Examples:
   sealane wait --revision 1.42 --timeout 30s    a revision from `sealane history` or `sealane status`
   sealane wait -f route.yaml -o json | jq .checks
 
-Exit codes: 0 in force; 3 an object or its CRD does not exist; 4 an object is rejected, or a route gets no request; \
+Exit codes: 0 in force; 3 an object, its CRD or its Gateway does not exist; 4 an object is rejected, or a route gets no request; \
 7 the timeout expired.";
 
 /// Arguments of `sealane wait`.
@@ -130,8 +130,15 @@ fn missing_object(check: &RolloutCheck, waited: Duration) -> Option<CommandFailu
         ObjectAbsence::NotInManifests => {
             (NEW_MANIFEST_GRACE_PERIOD, "put a valid manifest into the agent's directory")
         }
+        ObjectAbsence::GatewayNotFound => {
+            (NEW_MANIFEST_GRACE_PERIOD, "correct its parentRefs, apply the Gateway")
+        }
     };
-    let (subject, cluster) = (&check.subject, check.cluster.as_deref().unwrap_or("any cluster"));
+    let subject = match check.absence? {
+        ObjectAbsence::GatewayNotFound => format!("the Gateway of {}", check.subject),
+        _ => check.subject.clone(),
+    };
+    let cluster = check.cluster.as_deref().unwrap_or("any cluster");
     let message =
         format!("{subject} does not exist in {cluster}: {advice}, or wait for it with --allow-missing");
     (waited >= grace_period).then(|| CommandFailure::NotFound(one_line(message)))

@@ -4,6 +4,7 @@ use super::{object_key, parse, why_not_applied, why_unresolved};
 use crate::ingress_findings::parent_key;
 use crate::proxy_api::applied_routes::ProxyRoutes;
 use crate::proxy_api::registry::ProxyWithRoutes;
+use sealane_agent_ingress::inputs::IngressKind;
 use sealane_agent_ingress::output::RouteStatus;
 use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
@@ -11,7 +12,7 @@ use sealane_agent_model::routing::{
     PROTOCOL_CONDITION, ReceivedEffect, ReceivedStatus, RouteTables, traffic_policy_v2_fields,
 };
 use sealane_api::agent_routes::{
-    ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout, RoutingDocument,
+    GatewayController, ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout, RoutingDocument,
 };
 use sealane_api::routes::{LaggingProxies, RolloutState};
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
@@ -161,9 +162,9 @@ fn check_object(
     let own = current.own.as_ref().or(at_gateways.as_ref().map(|version| version.object));
     let wanted = document.spec.as_ref().filter(|_| own.is_some() || ingress.is_some());
     let wanted = wanted.map(|_| parse(document, config)).transpose()?;
-    let has_gateway = wanted.iter().flat_map(|wanted| &wanted.gateway_parents).any(|parent| {
-        ingress.is_some_and(|state| state.translation.statuses.contains_key(&parent_key(parent)))
-    });
+    let parents = wanted.iter().flat_map(|wanted| &wanted.gateway_parents);
+    let gateway =
+        parents.filter_map(|parent| Some(gateway_controller(ingress?, parent))).max().unwrap_or_default();
     let findings = config.routes.findings(&key);
     let own = own.map(|object| {
         let imports = object.parents.iter().map(|parent| &parent.target).filter(|parent| {
@@ -183,11 +184,26 @@ fn check_object(
     });
     Ok(ObjectRollout {
         own,
-        has_gateway,
+        gateway,
         absence: None,
         received: current.received.iter().map(|status| received(status, &findings)).collect(),
         lagging,
     })
+}
+
+fn gateway_controller(state: &IngressState, parent: &GatewayParentRef) -> GatewayController {
+    let key = parent_key(parent);
+    let gateway = state.objects.get(key.0, &key.1).and_then(|object| {
+        state.objects.get(IngressKind::Gateway, object.parent_gateway().unwrap_or(&object.name))
+    });
+    match gateway {
+        _ if state.translation.statuses.contains_key(&key) => GatewayController::Sealane,
+        Some(gateway) if state.objects.own_gateways().any(|own| *own == gateway.name) => {
+            GatewayController::Sealane
+        }
+        Some(_) => GatewayController::Other,
+        None => GatewayController::Missing,
+    }
 }
 
 /// Compares the parsed objects, because an API server adds defaults to the `spec`.

@@ -11,8 +11,10 @@ use axum::body::Bytes;
 use axum::extract::{State, rejection::BytesRejection};
 use axum::http::Uri;
 use sealane_api as api;
-use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument};
-use sealane_api::routes::{LaggingProxies, Rollout, RolloutRequest, RolloutState};
+use sealane_api::agent_routes::{GatewayController, RouteAnswer, RouteQuery, RoutingDocument};
+use sealane_api::routes::{
+    LaggingProxies, ObjectAbsence, Rollout, RolloutCheck, RolloutRequest, RolloutState,
+};
 use sealane_core::compute::routing_owner;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
@@ -21,6 +23,9 @@ use sealane_route::kind::ObjectKind;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use verdict::{ClusterReport, RolloutFacts};
+
+const NOTHING_TO_CHECK: &str =
+    "the file has no route for a Service, a ServiceImport or a Gateway of Sealane, and no TrafficPolicy";
 
 /// Checks whether routes, TrafficPolicies or a revision are in force. It asks the agents, and changes nothing.
 #[utoipa::path(post, path = "/api/v1/rollout", tag = "status", request_body = RolloutRequest,
@@ -77,7 +82,7 @@ pub(super) async fn rollout(
             ClusterReport::new(answers, documents.len(), disconnected),
         ))
     };
-    let wanted = checked_documents(&documents, &answers);
+    let controllers = Vec::from_iter((0..documents.len()).map(|at| gateway_controller(&answers, at)));
     let facts = RolloutFacts {
         silent_exporters: silent_exporters(&state, &answers),
         reports: answers.into_iter().filter_map(report).collect(),
@@ -86,7 +91,7 @@ pub(super) async fn rollout(
         generation: request.generation,
         stores_routes: serving.supports_routes(),
     };
-    let mut checks: Vec<_> = wanted.into_iter().flat_map(|(at, d)| facts.check_object(at, d)).collect();
+    let mut checks = check_documents(&facts, &documents, &controllers)?;
     checks.extend(revision.into_iter().flat_map(|revision| facts.check_revision(revision)));
     let worst = checks.iter().map(|check| check.state).fold(RolloutState::InForce, Ord::max);
     Ok(ApiJson(Rollout { freshness, state: worst, checks }))
@@ -103,21 +108,47 @@ fn silent_exporters(
     answers.iter().filter(|(_, answer)| answer.is_err()).filter_map(|(id, _)| namespaces(id)).collect()
 }
 
-/// The documents to check, with their positions. No agent reports the route of another controller's Gateway, so it is skipped.
-/// If that leaves nothing, their Gateway may be new, and all are checked.
-fn checked_documents<'a>(
-    documents: &'a [RoutingDocument],
-    answers: &BTreeMap<ClusterId, ReplicaAnswers>,
-) -> Vec<(usize, &'a RoutingDocument)> {
-    let has_gateway = |at: usize| {
-        answers.values().flatten().flatten().any(|answer| {
-            matches!(answer, RouteAnswer::Rollout(replica) if replica.objects.get(at).is_some_and(|object| object.has_gateway))
-        })
-    };
-    let all = documents.iter().enumerate();
+/// Who controls the Gateways of the document at position `at`, by the answers of all clusters.
+fn gateway_controller(answers: &BTreeMap<ClusterId, ReplicaAnswers>, at: usize) -> GatewayController {
+    let reported = answers.values().flatten().flatten().filter_map(|answer| match answer {
+        RouteAnswer::Rollout(replica) => Some(replica.objects.get(at)?.gateway),
+        _ => None,
+    });
+    let silent = answers.values().any(Result::is_err).then_some(GatewayController::Unknown);
+    reported.chain(silent).max().unwrap_or_default()
+}
+
+/// The positions of the documents to check: Sealane's, or without any, the routes whose Gateway may still become Sealane's.
+fn checked_positions(documents: &[RoutingDocument], controllers: &[GatewayController]) -> Vec<usize> {
+    use GatewayController::{Missing, Sealane, Unknown};
+    let all = 0..documents.len();
     let own =
-        Vec::from_iter(all.clone().filter(|(at, document)| concerns_mesh(document) || has_gateway(*at)));
-    if own.is_empty() { all.collect() } else { own }
+        Vec::from_iter(all.clone().filter(|&at| concerns_mesh(&documents[at]) || controllers[at] == Sealane));
+    if own.is_empty() {
+        all.filter(|&at| matches!(controllers[at], Missing | Unknown)).collect()
+    } else {
+        own
+    }
+}
+
+fn check_documents(
+    facts: &RolloutFacts,
+    documents: &[RoutingDocument],
+    controllers: &[GatewayController],
+) -> Result<Vec<RolloutCheck>, ApiErrorResponse> {
+    let positions = checked_positions(documents, controllers);
+    if positions.is_empty() && !documents.is_empty() {
+        return Err(ApiErrorResponse::invalid(format!(
+            "{NOTHING_TO_CHECK}. Its routes belong to another controller"
+        )));
+    }
+    let checks = positions.into_iter().flat_map(|at| {
+        let lacks_gateway = !concerns_mesh(&documents[at]) && controllers[at] == GatewayController::Missing;
+        let absence = lacks_gateway.then_some(ObjectAbsence::GatewayNotFound);
+        let checks = facts.check_object(at, &documents[at]).into_iter();
+        checks.map(move |check| RolloutCheck { absence: absence.or(check.absence), ..check })
+    });
+    Ok(checks.collect())
 }
 
 /// The services with whose exports the reported objects travel.
@@ -141,7 +172,7 @@ fn documents(request: &RolloutRequest) -> Result<Vec<RoutingDocument>, String> {
         });
         let found = items.filter_map(|object| document(object).transpose()).collect::<Result<Vec<_>, _>>()?;
         if found.is_empty() {
-            return Err("the file has no route and no TrafficPolicy".to_owned());
+            return Err(NOTHING_TO_CHECK.to_owned());
         }
         documents.extend(found);
     }

@@ -151,12 +151,23 @@ fn a_route_of_a_gateway_is_skipped_unless_an_agent_has_that_gateway() {
     let route = "{kind: HTTPRoute, metadata: {name: a}, spec: {parentRefs: [{name: ingress}]}}";
     let (objects, manifests) = (vec!["httproute/shop/cart".to_owned()], Some(route.to_owned()));
     let both = documents(&RolloutRequest { objects, manifests, ..Default::default() }).unwrap();
-    for (has_gateway, expected) in [(false, 1), (true, 2)] {
-        let objects = vec![own(1), ObjectRollout { has_gateway, ..ObjectRollout::default() }];
-        let answer = RouteAnswer::Rollout(ReplicaRollout { objects, ..ReplicaRollout::default() });
-        assert_eq!(checked_documents(&both, &[(ClusterId(1), Ok(vec![answer]))].into()).len(), expected);
+    for (gateway, beside_another, alone) in [
+        (GatewayController::NotApplicable, 1, None),
+        (GatewayController::Other, 1, None),
+        (GatewayController::Missing, 1, Some(Some(ObjectAbsence::GatewayNotFound))),
+        (GatewayController::Unknown, 1, Some(None)),
+        (GatewayController::Sealane, 2, Some(None)),
+    ] {
+        assert_eq!(
+            checked_positions(&both, &[GatewayController::NotApplicable, gateway]).len(),
+            beside_another
+        );
+        let facts = facts(vec![ObjectRollout::default()], vec![ObjectRollout::default()]);
+        let checks = check_documents(&facts, &both[1..], &[gateway]).ok();
+        assert_eq!(checks.map(|checks| checks[0].absence), alone, "{gateway:?}");
     }
-    assert_eq!(checked_documents(&both[1..], &BTreeMap::new()).len(), 1, "no wait ends without a check");
+    let silent = [(ClusterId(1), Err("no answer".to_owned()))].into();
+    assert_eq!(gateway_controller(&silent, 0), GatewayController::Unknown);
 }
 
 #[test]
