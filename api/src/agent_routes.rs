@@ -101,7 +101,7 @@ pub enum RouteAnswer {
     },
     /// The verdicts.
     Access(AccessReport),
-    /// Every import that has routes or a TrafficPolicy.
+    /// Every import that has routes or a TrafficPolicy, and every Gateway.
     Outage(Vec<ImportOutage>),
     /// The pod of each endpoint that has one.
     PodNames(BTreeMap<String, String>),
@@ -287,7 +287,7 @@ impl AssumedOutage {
     }
 }
 
-/// How outages would change one cluster's traffic for one import.
+/// How outages would change one cluster's traffic for one import, or for the service `sealane-ingress-NAME` of a Gateway.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ImportOutage {
     /// The service, as `NAMESPACE/NAME`.
@@ -298,6 +298,9 @@ pub struct ImportOutage {
     pub after: Vec<String>,
     /// The ports whose shares would change.
     pub changes: Vec<SharesChange>,
+    /// The number of a Gateway's changed rules that `changes` leaves out.
+    #[serde(default)]
+    pub omitted_rules: u32,
 }
 
 /// One service of the agent's cluster, and the callers to check.

@@ -327,9 +327,9 @@ pub struct SharesChange {
     pub cluster: String,
     /// The callers' namespace, for a consumer route.
     pub caller_namespace: Option<String>,
-    /// The called Service or ServiceImport.
+    /// The called Service or ServiceImport, or a Gateway with a listener and a host name.
     pub parent: String,
-    /// The Service port.
+    /// The port of the Service or the listener.
     pub port: u16,
     /// The present shares.
     pub before: Vec<RuleShares>,

@@ -7,6 +7,7 @@ mod access;
 mod error;
 mod explain;
 mod explain_url;
+mod gateway_shares;
 mod list;
 mod outage;
 mod pod_names;
@@ -111,9 +112,11 @@ impl RouteQuerySources {
                 let model = TrafficModel::new(self, config, &index);
                 RouteAnswer::Access(access::check(model, on_kubernetes, &queries, assumed)?)
             }
-            RouteQuery::Outage { outages } => {
-                RouteAnswer::Outage(outage::simulate(TrafficModel::new(self, config, &index()), &outages)?)
-            }
+            RouteQuery::Outage { outages } => RouteAnswer::Outage(outage::simulate(
+                TrafficModel::new(self, config, &index()),
+                ingress.as_deref(),
+                &outages,
+            )?),
             RouteQuery::PodNames { endpoints } => {
                 RouteAnswer::PodNames(pod_names::pod_names(&config.catalog, &index(), &endpoints))
             }
@@ -123,7 +126,7 @@ impl RouteQuerySources {
                     objects.iter().map(|document| parse(document, config)).collect::<Result<_, _>>()?;
                 let index = index();
                 let model = TrafficModel::new(self, config, &index);
-                RouteAnswer::Simulate(simulate::simulate(model, objects, received)?)
+                RouteAnswer::Simulate(simulate::simulate(model, ingress.as_deref(), objects, received)?)
             }
         };
         let encoded = serde_json::to_vec(&answer).map_err(|error| error.to_string())?;

@@ -73,6 +73,7 @@ fn a_gateway_follows_its_routes_and_certificates() {
         let mut open = gateway.connect().await?;
         ensure!(responder(&mut open).await? == "west/cart-v1");
 
+        pipeline::check_previews(&federation, &lab.path().join("route.yaml")).await?;
         pipeline::check_foreign_routes_are_refused(&federation, &east, &lab.path().join("route.yaml"))
             .await?;
         east.apply("canary", CANARY)?;

@@ -2,8 +2,10 @@
 
 mod facts;
 mod sent;
+mod simulate;
 mod state;
 
 pub use crate::ingress_state::{GatewayUnavailable, IngressState};
 pub use sent::SentIngress;
+pub use simulate::translate_with_routes;
 pub use state::IngressStateBuilder;

@@ -1,7 +1,10 @@
-//! Simulates outages for the imports that have routes or a TrafficPolicy. The servers simulate all other imports.
+//! Simulates outages for the Gateways, and for the imports that have routes or a TrafficPolicy. The servers simulate all other imports.
 
 use super::error::TrafficQueryError;
+use super::gateway_shares::{GatewayModel, compare_gateways};
 use super::shares::TrafficModel;
+use crate::ingress_findings::workload_of;
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::routing::ExportLoss;
 use sealane_api::agent_routes::{AssumedOutage, ImportOutage};
 use sealane_api::routes::{SharesChange, have_same_shares};
@@ -19,6 +22,7 @@ fn loss(outage: &AssumedOutage, service: &ServiceKey) -> ExportLoss {
 
 pub(super) fn simulate(
     before: TrafficModel<'_>,
+    ingress: Option<&IngressState>,
     outages: &[AssumedOutage],
 ) -> Result<Vec<ImportOutage>, TrafficQueryError> {
     let mut tables = before.tables.clone();
@@ -48,7 +52,22 @@ pub(super) fn simulate(
             }
         }
         let [before, after] = clusters.map(Vec::from_iter);
-        ImportOutage { service: parent.service.to_string(), before, after, changes }
+        ImportOutage { service: parent.service.to_string(), before, after, changes, omitted_rules: 0 }
     });
-    Ok(imports.collect())
+    let diffs = ingress.map(|state| {
+        let [old, new] =
+            [before, after].map(|traffic| GatewayModel { traffic, translation: &state.translation });
+        compare_gateways(old, new)
+    });
+    let gateways = diffs.into_iter().flatten().map(|(name, diff)| {
+        let [before, after] = diff.clusters.map(Vec::from_iter);
+        ImportOutage {
+            service: workload_of(&name),
+            before,
+            after,
+            changes: diff.changes,
+            omitted_rules: diff.omitted_rules,
+        }
+    });
+    Ok(imports.chain(gateways).collect())
 }

@@ -227,7 +227,7 @@ pub(super) fn obstacle(object: &RoutingObject, statuses: &[ParentStatus]) -> Opt
     worst_condition(statuses.iter().flat_map(|status| &status.conditions))
 }
 
-fn worst_condition<'a>(conditions: impl Iterator<Item = &'a RouteCondition>) -> Option<Obstacle> {
+pub(super) fn worst_condition<'a>(conditions: impl Iterator<Item = &'a RouteCondition>) -> Option<Obstacle> {
     let of = |condition: &RouteCondition| Obstacle {
         state: match TRANSIENT_REASONS.contains(&condition.reason) {
             true => RolloutState::Pending,

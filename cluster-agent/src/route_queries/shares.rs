@@ -54,6 +54,17 @@ pub(super) fn reachable_rules(routes: &PortRoutes) -> impl Iterator<Item = &Rule
         .map(|(rule, _)| rule)
 }
 
+/// Whether these are two versions of one rule that differ in more than their backends.
+pub(super) fn changes_settings<B: PartialEq>(old: &Rule<B>, new: &Rule<B>) -> bool {
+    old.route == new.route
+        && old.index == new.index
+        && (old.matches != new.matches
+            || old.server_names != new.server_names
+            || old.filters != new.filters
+            || old.timeouts != new.timeouts
+            || old.retry != new.retry)
+}
+
 fn describe_matches(kind: ObjectKind, rule: &Rule<Backend>) -> String {
     match rule.server_names.as_slice() {
         _ if kind.is_http() => rule.matches.iter().map(describe_match).collect::<Vec<_>>().join(" or "),
@@ -135,15 +146,18 @@ impl<'a> TrafficModel<'a> {
                 backends: vec![self.of_parent(parent, port)],
             }];
         };
-        let shares = |rule| RuleShares {
-            rule: Some(rule_name(routes.kind, rule)),
+        reachable_rules(routes).map(|rule| self.rule_shares(routes.kind, rule)).collect()
+    }
+
+    pub(super) fn rule_shares(self, kind: ObjectKind, rule: &Rule<Backend>) -> RuleShares {
+        RuleShares {
+            rule: Some(rule_name(kind, rule)),
             matches: Some(match self.sharing == ConfigSharing::NamesOnly {
                 true => "not shared".to_owned(),
-                false => describe_matches(routes.kind, rule),
+                false => describe_matches(kind, rule),
             }),
             backends: self.of_rule(rule),
-        };
-        reachable_rules(routes).map(shares).collect()
+        }
     }
 
     /// One share for each of the rule's backends, or a single one if the rule itself answers.

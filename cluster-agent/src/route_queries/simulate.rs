@@ -1,17 +1,20 @@
 //! Compiles assumed routes and policies on a copy of the tables, and compares the shares with the present ones.
 
-use super::rollout::obstacle;
-use super::shares::{TrafficModel, reachable_rules};
+use super::gateway_shares::{GatewayModel, compare_gateways};
+use super::rollout::{obstacle, worst_condition};
+use super::shares::{TrafficModel, changes_settings, reachable_rules};
 use super::why_not_applied;
+use sealane_agent_ingress::output::Translation;
+use sealane_agent_model::ingress::{IngressState, translate_with_routes};
 use sealane_agent_model::routing::RouteTables;
 use sealane_api::agent_routes::{SentObject, SentObjects, Simulation};
-use sealane_api::routes::{RolloutState, SharesChange, have_same_shares};
+use sealane_api::routes::{RolloutState, RuleShares, SharesChange, have_same_shares};
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::model::routing::{FederatedObject, FederatedRouting};
 use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::time::Millis;
+use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
-use sealane_route::table::Rule;
 use std::collections::BTreeSet;
 
 /// A parent, and the callers' namespace if they have a consumer route.
@@ -19,11 +22,15 @@ type Callers = (Target, Option<Namespace>);
 
 pub(super) fn simulate(
     before: TrafficModel<'_>,
+    ingress: Option<&IngressState>,
     objects: Vec<RoutingObject>,
     received: Vec<SentObjects>,
 ) -> Result<Simulation, String> {
     let (mut tables, mut callers) = (before.tables.clone(), BTreeSet::<Callers>::new());
     let keys: Vec<ObjectKey> = objects.iter().map(|object| object.meta.key.clone()).collect();
+    let [old_gateways, new_gateways] = ingress
+        .map(|state| translate_with_routes(state, before.index, before.config, &objects))
+        .unwrap_or_default();
     for object in objects {
         let (previous, namespace) =
             (before.tables.objects().get(&object.meta.key), &object.meta.key.namespace);
@@ -46,11 +53,16 @@ pub(super) fn simulate(
         simulation.warnings.extend(unused);
         callers.insert((Target { kind: TargetKind::Import, service }, None));
     }
-    simulation.warnings.extend(keys.iter().filter_map(|key| fault(&tables, key)));
+    simulation.warnings.extend(keys.iter().filter_map(|key| fault(&tables, &new_gateways, key)));
     let after = TrafficModel { tables: &tables, ..before };
     for callers in &callers {
         compare(before, after, callers, &mut simulation);
     }
+    add_gateways(
+        GatewayModel { traffic: before, translation: &old_gateways },
+        GatewayModel { traffic: after, translation: &new_gateways },
+        &mut simulation,
+    );
     for parent in callers.iter().map(|(parent, _)| parent).collect::<BTreeSet<_>>() {
         let is_assumed = |finding: &ConfigFinding| keys.iter().any(|key| key.to_string() == finding.object);
         let present = before.tables.findings_for(parent);
@@ -69,7 +81,7 @@ pub(super) fn simulate(
 }
 
 /// Why an assumed object would not apply in full. That the servers have not stored it is no fault.
-fn fault(tables: &RouteTables, key: &ObjectKey) -> Option<String> {
+fn fault(tables: &RouteTables, translation: &Translation, key: &ObjectKey) -> Option<String> {
     let (object, mut statuses) = (tables.objects().get(key)?, tables.statuses(key));
     statuses
         .iter_mut()
@@ -79,9 +91,55 @@ fn fault(tables: &RouteTables, key: &ObjectKey) -> Option<String> {
     match obstacle(object, &statuses).filter(|obstacle| !is_found || obstacle.state == RolloutState::Rejected)
     {
         Some(obstacle) => Some(format!("{key}: {}", obstacle.reason)),
-        None => {
-            object.parents.is_empty().then(|| format!("{key} has no Service or ServiceImport as a parent"))
+        None if translation.routes.contains_key(key) => gateway_fault(translation, key),
+        None if !object.parents.is_empty() => None,
+        None if key.kind == ObjectKind::TrafficPolicy && !object.gateway_parents.is_empty() => {
+            Some(format!("{key} limits the requests of a Gateway; shares do not show that"))
         }
+        None => Some(format!(
+            "{key} has no Service or ServiceImport as a parent, and no existing Gateway of Sealane"
+        )),
+    }
+}
+
+fn gateway_fault(translation: &Translation, key: &ObjectKey) -> Option<String> {
+    let conditions = translation.routes.get(key)?.parents.iter().flat_map(|parent| &parent.conditions);
+    if let Some(obstacle) = worst_condition(conditions) {
+        return Some(format!("{key}: {}", obstacle.reason));
+    }
+    let route = format!("{}/{}", key.namespace, key.name);
+    let hosts = translation.gateways.values().flat_map(|gateway| gateway.virtual_hosts.values());
+    let is_reachable = hosts
+        .flat_map(|host| &host.tables)
+        .filter(|table| table.kind == key.kind && table.rules.iter().any(|rule| rule.route == route))
+        .any(|table| reachable_rules(table).any(|rule| rule.route == route));
+    (!is_reachable)
+        .then(|| format!("{key} would get no traffic from its Gateways: other routes take precedence"))
+}
+
+fn empty_backends(rules: &[RuleShares]) -> impl Iterator<Item = String> {
+    let backends = rules.iter().flat_map(|rule| &rule.backends);
+    backends.filter(|b| b.percent > 0.0 && b.response.is_none() && b.clusters.is_empty()).map(|share| {
+        format!(
+            "{} has no ready endpoint, but would get {}% of a rule's traffic",
+            share.backend, share.percent
+        )
+    })
+}
+
+fn add_gateways<'a>(before: GatewayModel<'a>, after: GatewayModel<'a>, simulation: &mut Simulation) {
+    for (name, diff) in compare_gateways(before, after) {
+        simulation.warnings.extend(diff.changes.iter().flat_map(|change| empty_backends(&change.after)));
+        simulation.warnings.extend(diff.changed_settings.iter().map(|rule| {
+            format!("Gateway {name}: the matches, filters, timeouts or retries of {rule} would change; shares do not show those")
+        }));
+        if diff.omitted_rules > 0 {
+            simulation.warnings.push(format!(
+                "Gateway {name}: the shares of {} more rules would change",
+                diff.omitted_rules
+            ));
+        }
+        simulation.changes.extend(diff.changes);
     }
 }
 
@@ -115,16 +173,7 @@ fn compare(
     }
     for port in before.ports(parent).into_iter().flatten().map(|port| port.port) {
         let [old, new] = [before, after].map(|model| model.of_port(parent, namespace.as_ref(), port));
-        let empty = new
-            .iter()
-            .flat_map(|rule| &rule.backends)
-            .filter(|b| b.percent > 0.0 && b.response.is_none() && b.clusters.is_empty());
-        simulation.warnings.extend(empty.map(|share| {
-            format!(
-                "{} has no ready endpoint, but would get {}% of a rule's traffic",
-                share.backend, share.percent
-            )
-        }));
+        simulation.warnings.extend(empty_backends(&new));
         let [old_routes, new_routes] =
             routing.map(|routing| Some(Vec::from_iter(reachable_rules(routing?.ports.get(&port)?))));
         let is_same = have_same_shares(&old, &new);
@@ -153,17 +202,6 @@ fn compare(
             });
         }
     }
-}
-
-/// Whether these are two versions of one rule that differ in more than their backends.
-fn changes_settings<B: PartialEq>(old: &Rule<B>, new: &Rule<B>) -> bool {
-    old.route == new.route
-        && old.index == new.index
-        && (old.matches != new.matches
-            || old.server_names != new.server_names
-            || old.filters != new.filters
-            || old.timeouts != new.timeouts
-            || old.retry != new.retry)
 }
 
 /// The exports of this cluster whose objects would change.

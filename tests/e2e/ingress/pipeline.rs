@@ -1,5 +1,6 @@
 //! Tests the commands of a pipeline with the routes of Gateways.
 
+use super::wait_for_output;
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LabCluster, LocalFederation};
 use serde_json::{Value, json};
@@ -32,4 +33,34 @@ pub(super) async fn check_foreign_routes_are_refused(
     let error = format!("{:#}", result.err().context("the wait fails")?);
     ensure!(error.contains("belong to another controller"), "{error}");
     cluster.remove("theirs")
+}
+
+/// The Gateway in east has the one route `public`, to `cart` in west.
+pub(super) async fn check_previews(federation: &LocalFederation, file: &Path) -> Result<()> {
+    let to = |name: &str| json!({"backendRefs": [{"group": "multicluster.x-k8s.io", "kind": "ServiceImport", "name": name, "port": 80}]});
+    let (public, mut slow) = (json!({"name": "public"}), to("cart"));
+    slow["timeouts"] = json!({"request": "9s"});
+    for (route, expected) in [
+        (route("public", &public, &to("cart-v2")), "to Gateway shop/public (listener http"),
+        (route("public", &public, &to("cart-v2")), "shop/cart-v2:80"),
+        (route("public", &public, &to("cart")), "nothing changes"),
+        (route("public", &public, &slow), "retries of HTTPRoute shop/public rules[0] would change"),
+        (route("public", &public, &to("crat")), "BackendNotFound"),
+        (route("younger", &public, &to("cart-v2")), "would get no traffic"),
+        (route("public", &json!({"name": "public", "port": 1}), &to("cart")), "NoMatchingParent"),
+        (route("public", &json!({"name": "other"}), &to("cart")), "no existing Gateway"),
+    ] {
+        std::fs::write(file, route)?;
+        wait_for_output(
+            federation,
+            &["what-if", "-f", &file.to_string_lossy(), "--cluster", "east"],
+            expected,
+        )
+        .await?;
+    }
+    let outage = federation.sealane(&["what-if", "--cluster-down", "west"]).await?;
+    let is_lost =
+        |line: &str| line.starts_with("shop/sealane-ingress-public") && line.ends_with("no endpoints");
+    ensure!(outage.lines().any(is_lost) && outage.contains("HTTPRoute shop/public rules[0]"), "{outage}");
+    Ok(())
 }

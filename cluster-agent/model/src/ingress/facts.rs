@@ -15,6 +15,8 @@ pub(super) type Imports = SharedMap<ServiceKey, OutboundService>;
 pub(super) struct IndexFacts<'a> {
     pub(super) index: &'a ClusterIndex,
     pub(super) imports: &'a Imports,
+    /// Simulated routes, which replace those with the same key.
+    pub(super) assumed: &'a [Arc<RoutingObject>],
 }
 
 /// The ports of an import. A ForeignService is not a ServiceImport.
@@ -25,7 +27,8 @@ pub(super) fn import_ports<'a>(imports: &'a Imports, service: &ServiceKey) -> Op
 impl ClusterFacts for IndexFacts<'_> {
     fn routes(&self) -> Vec<Arc<RoutingObject>> {
         let routes = self.index.ingress.routes.values().map(|route| &route.object);
-        routes.filter(|route| !route.gateway_parents.is_empty()).cloned().collect()
+        let kept = routes.filter(|route| self.assumed.iter().all(|new| new.meta.key != route.meta.key));
+        kept.chain(self.assumed).filter(|route| !route.gateway_parents.is_empty()).cloned().collect()
     }
 
     fn namespace_labels(&self, namespace: &str) -> BTreeMap<String, String> {

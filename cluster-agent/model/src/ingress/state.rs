@@ -44,9 +44,11 @@ impl IngressStateBuilder {
         let translation = match self.last.as_ref().filter(|_| is_current) {
             Some(_) if old.stored == self.versions.stored => return None,
             Some(last) => last.translation.clone(),
-            None => {
-                self.translator.translate(&ingress.objects, &IndexFacts { index, imports }, &self.options)
-            }
+            None => self.translator.translate(
+                &ingress.objects,
+                &IndexFacts { index, imports, assumed: &[] },
+                &self.options,
+            ),
         };
         let (objects, routes, options) =
             (ingress.objects.clone(), ingress.routes.clone(), self.options.clone());

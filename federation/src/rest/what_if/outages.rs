@@ -100,7 +100,12 @@ impl OutageAnswers {
             result
                 .changes
                 .retain(|moved| moved.importer != cluster.as_str() || !routed.contains(&moved.service));
-            for ImportOutage { service, before, after, changes } in imports {
+            for ImportOutage { service, before, after, changes, omitted_rules } in imports {
+                if omitted_rules > 0 {
+                    result.warnings.push(format!(
+                        "in {cluster}: the shares of {omitted_rules} more rules of {service} would change"
+                    ));
+                }
                 shares.extend(
                     changes.into_iter().map(|change| SharesChange { cluster: cluster.to_string(), ..change }),
                 );
