@@ -15,6 +15,7 @@ use std::process::ExitCode;
 pub const HELP: &str = "\
 Examples:
   sealane convert -f istio/ -f services.yaml > sealane.yaml
+  sealane convert --gateways -f istio/ -f services.yaml
   kubectl -n shop get svc,deploy,vs,dr -o yaml | sealane convert -f -
   helm template shop ./shop | sealane convert -n shop -f - -o json
 
@@ -42,6 +43,9 @@ pub struct ConvertArgs {
     /// The namespace of Sealane's agent. It gets the policies for all namespaces.
     #[arg(long, value_name = "NAMESPACE", default_value = NAMESPACE)]
     pub agent_namespace: Namespace,
+    /// Also convert Istio's Gateways and their routes. Each Gateway gets its own pods and a public load balancer.
+    #[arg(long)]
+    pub gateways: bool,
     /// Print the objects even if they may admit more calls than the input. Each such difference is then a warning.
     #[arg(long)]
     pub allow_wider_access: bool,
@@ -69,6 +73,7 @@ pub fn run(args: &ConvertArgs, format: OutputFormat) -> Result<ExitCode> {
         trust_domain: args.trust_domain.clone(),
         istio_root_namespace: args.istio_root_namespace.to_string(),
         agent_namespace: args.agent_namespace.to_string(),
+        converts_gateways: args.gateways,
     };
     let mut conversion = convert(files, &options).map_err(|reason| anyhow!(one_line(reason)))?;
     conversion.resolve_widenings(args.allow_wider_access);

@@ -203,6 +203,9 @@ spec:
     - port: {number: 443, name: https, protocol: HTTPS}
       hosts: ["*.example.com", "blog/example.org"]
       tls: {mode: SIMPLE, credentialName: shop-tls}
+    - port: {number: 8443, name: partners, protocol: HTTPS}
+      hosts: [partners.example.com]
+      tls: {mode: MUTUAL, credentialName: partners-tls}
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -20,7 +20,7 @@ pub(crate) fn refused_field<'v>(name: &'v str, value: &'v Value) -> Option<&'v s
 fn max_items(name: &str) -> usize {
     match name {
         "hostnames" | "codes" => 1024,
-        "listeners" | "matches" | "allowOrigins" | "allowHeaders" | "exposeHeaders" => 64,
+        "listeners" | "perPort" | "matches" | "allowOrigins" | "allowHeaders" | "exposeHeaders" => 64,
         "parentRefs" => 32,
         _ => 16,
     }

@@ -19,7 +19,7 @@ use crate::field::Field;
 use crate::output::Output;
 use destination_rule::DestinationRules;
 
-const NETWORKING: &str = "networking.istio.io";
+pub(crate) const NETWORKING: &str = "networking.istio.io";
 const SECURITY: &str = "security.istio.io";
 
 /// Istio completes only a host without a dot, so `cart.shop` is not the Service there.
@@ -31,8 +31,8 @@ fn check_host(host: &Field<'_>) {
 
 pub(crate) fn convert(output: &mut Output<'_>) {
     let destination_rules = DestinationRules::read(output);
-    let gateways = gateway::convert(output);
-    virtual_service::convert(output, &gateways);
+    let gateways = output.inventory.options.converts_gateways.then(|| gateway::convert(output));
+    virtual_service::convert(output, gateways.as_ref());
     destination_rules.apply(output);
     authorization::convert(output);
     peer_authentication::convert(output);

@@ -67,6 +67,8 @@ pub struct Options {
     pub istio_root_namespace: String,
     /// The namespace whose AccessPolicies apply to all namespaces.
     pub agent_namespace: String,
+    /// Whether Istio's Gateways are converted. Each gets a public address.
+    pub converts_gateways: bool,
 }
 
 /// How a finding affects its object.
@@ -182,6 +184,8 @@ fn convert_objects(inputs: &[InputObject], options: &Options) -> Vec<Value> {
                 "no converted object refers to it"
             } else if input.kind == "IstioOperator" {
                 "only its extensionProviders are read"
+            } else if input.kind == "Gateway" && input.group == istio::NETWORKING {
+                "add --gateways to get a Gateway of Sealane, with its own public address"
             } else {
                 "this kind has no counterpart"
             };

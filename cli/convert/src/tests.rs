@@ -25,6 +25,7 @@ fn options() -> Options {
         trust_domain: "cluster.local".to_owned(),
         istio_root_namespace: "istio-system".to_owned(),
         agent_namespace: "sealane-system".to_owned(),
+        converts_gateways: true,
     }
 }
 
@@ -60,10 +61,14 @@ fn manifest(short: &str) -> String {
     )
 }
 
-/// Converts the objects, and checks that the result is valid.
 fn converted(objects: &[&str]) -> Conversion {
+    converted_with(objects, &options())
+}
+
+/// Converts the objects, and checks that the result is valid.
+fn converted_with(objects: &[&str], options: &Options) -> Conversion {
     let text = [CART].iter().chain(objects).map(|short| manifest(short)).collect::<Vec<_>>().join("\n---\n");
-    let conversion = convert(vec![("in.yaml".to_owned(), text.into_bytes())], &options()).unwrap();
+    let conversion = convert(vec![("in.yaml".to_owned(), text.into_bytes())], options).unwrap();
     for object in &conversion.objects {
         let validated =
             validate(Path::new("-"), serde_saphyr::to_string(object).unwrap().into_bytes(), |_| None)

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a server that restricts its clients in a way that is not converted gets no listener.
 
+mod client_validation;
+
 use super::{NETWORKING, SECURITY};
 use crate::field::{Field, InputObject};
 use crate::inventory::Inventory;
@@ -58,6 +60,8 @@ pub(super) struct Listener<'a> {
     pub(super) kind: ListenerKind,
     hostname: HostPattern,
     secrets: Vec<&'a str>,
+    /// Istio's credential with the roots of the client certificates, if the listener requires one.
+    client_ca: Option<&'a str>,
     /// The hosts that VirtualServices can bind to, each with their namespace or `*`.
     hosts: Vec<(&'a str, HostPattern)>,
 }
@@ -124,9 +128,13 @@ fn convert_one<'a>(output: &mut Output<'a>, object: &'a InputObject) -> Option<V
         return leave_out(&spec, "the input has a Gateway of Gateway API with this name");
     }
     let mut listeners = Vec::new();
-    for server in spec.get("servers").items() {
-        add_server(&mut listeners, &server);
-    }
+    let (mutual, others): (Vec<_>, Vec<_>) =
+        spec.get("servers").items().into_iter().partition(client_validation::is_mutual);
+    // The other servers come first, because they decide whether a port can require client certificates.
+    let left_out = Vec::from_iter(
+        others.iter().chain(&mutual).filter(|server| add_server(&mut listeners, server).is_none()),
+    );
+    left_out.into_iter().for_each(|server| client_validation::report_exposed_hosts(server, &listeners));
     if listeners.is_empty() {
         return leave_out(&spec, "none of its servers is converted");
     }
@@ -136,12 +144,15 @@ fn convert_one<'a>(output: &mut Output<'a>, object: &'a InputObject) -> Option<V
     );
     report_lost_policies(output.inventory, &selector);
     let converted = Vec::from_iter(listeners.iter().map(|listener| listener.to_json(namespace)));
-    let gateway = manifest(
+    let mut gateway = manifest(
         GATEWAY_VERSION,
         "Gateway",
         (namespace, name),
         json!({"gatewayClassName": "sealane", "listeners": converted}),
     );
+    if let Some(tls) = client_validation::gateway_tls(name, &listeners) {
+        gateway["spec"]["tls"] = tls;
+    }
     check_manifest(&spec, &gateway);
     output.add(vec![object], gateway);
     let redirecting = listeners.extract_if(.., |listener| listener.kind == ListenerKind::Redirect);
@@ -173,15 +184,11 @@ fn read_kind(server: &Field<'_>) -> Option<ListenerKind> {
     }
     let redirects = tls.get("httpsRedirect").flag();
     match (protocol.to_ascii_uppercase().as_str(), tls.get("mode").text()) {
-        (_, Some("MUTUAL" | "OPTIONAL_MUTUAL")) => leave_out(
-            server,
-            "to check client certificates, add this listener with spec.tls.frontend and a ConfigMap of the roots",
-        ),
         ("HTTP" | "HTTP2" | "GRPC" | "GRPC-WEB", None) => {
             Some(if redirects { ListenerKind::Redirect } else { ListenerKind::Http })
         }
-        ("HTTPS", Some("SIMPLE")) => Some(ListenerKind::Https),
-        ("TLS", Some("SIMPLE")) => Some(ListenerKind::TlsTerminate),
+        ("HTTPS", Some("SIMPLE" | "MUTUAL")) => Some(ListenerKind::Https),
+        ("TLS", Some("SIMPLE" | "MUTUAL")) => Some(ListenerKind::TlsTerminate),
         ("HTTPS" | "TLS", None | Some("PASSTHROUGH")) => Some(ListenerKind::TlsPassthrough),
         ("TCP" | "MONGO" | "MYSQL" | "REDIS", None) => Some(ListenerKind::Tcp),
         _ => leave_out(server, "its protocol or its TLS mode has no counterpart"),
@@ -210,6 +217,10 @@ fn add_server<'a>(listeners: &mut Vec<Listener<'a>>, server: &Field<'a>) -> Opti
     let (port, kind) = (number.require(number.integer::<u16>())?, read_kind(server)?);
     let terminates = matches!(kind, ListenerKind::Https | ListenerKind::TlsTerminate);
     let secrets = if terminates { read_secrets(server)? } else { Vec::new() };
+    let client_ca = match client_validation::is_mutual(server) {
+        true => Some(client_validation::read_ca(server, port, secrets.first().copied()?, listeners)?),
+        false => None,
+    };
     for field in server.get("hosts").items() {
         let text = field.required_text()?;
         let (namespace, host) = text.split_once('/').unwrap_or(("*", text));
@@ -229,6 +240,7 @@ fn add_server<'a>(listeners: &mut Vec<Listener<'a>>, server: &Field<'a>) -> Opti
                 kind,
                 hostname,
                 secrets: secrets.clone(),
+                client_ca,
                 hosts: vec![(namespace, host)],
             }),
         }

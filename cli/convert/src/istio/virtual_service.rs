@@ -24,10 +24,10 @@ use std::collections::BTreeSet;
 /// Istio's conditions if `retryOn` is missing.
 const DEFAULT_RETRY_ON: &str = "connect-failure,refused-stream,unavailable,cancelled";
 
-pub(super) fn convert<'a>(output: &mut Output<'a>, gateways: &Gateways<'a>) {
-    let mut binder = GatewayBinder::new(gateways);
+pub(super) fn convert<'a>(output: &mut Output<'a>, gateways: Option<&Gateways<'a>>) {
+    let mut binder = gateways.map(GatewayBinder::new);
     let all = output.inventory.all(NETWORKING, "VirtualService");
-    all.iter().filter(|it| !is_delegate(it)).for_each(|it| convert_root(output, &mut binder, it));
+    all.iter().filter(|it| !is_delegate(it)).for_each(|it| convert_root(output, binder.as_mut(), it));
     for spec in all.iter().filter(|it| !it.is_converted()).map(|it| it.traffic_spec()) {
         spec.accept();
         spec.warn("is not converted: it has no hosts, and no converted VirtualService delegates to it");
@@ -35,10 +35,21 @@ pub(super) fn convert<'a>(output: &mut Output<'a>, gateways: &Gateways<'a>) {
     all.iter().filter(|it| is_delegate(it)).for_each(|it| delegate::accept_ignored_rules(it));
 }
 
-fn convert_root<'a>(output: &mut Output<'a>, binder: &mut GatewayBinder<'a, '_>, object: &'a InputObject) {
+fn convert_root<'a>(
+    output: &mut Output<'a>,
+    binder: Option<&mut GatewayBinder<'a, '_>>,
+    object: &'a InputObject,
+) {
     let spec = object.traffic_spec();
     let gateways = spec.get("gateways");
-    let parents = Vec::from_iter(gateways.items().iter().flat_map(|reference| binder.parents(reference)));
+    let mut parents = Vec::new();
+    if let Some(binder) = binder {
+        parents.extend(gateways.items().iter().flat_map(|reference| binder.parents(reference)));
+    } else if !is_for_mesh(&gateways) {
+        spec.warn("is not converted: spec.gateways lacks mesh. Add --gateways for the routes of Gateways");
+    } else if gateways.texts().len() > 1 {
+        gateways.warn("only the traffic in the mesh is converted: add --gateways for the routes of Gateways");
+    }
     for (kind, parent) in &parents {
         match kind {
             ListenerKind::Http | ListenerKind::Https => {

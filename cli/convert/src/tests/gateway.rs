@@ -70,7 +70,7 @@ fn nothing_becomes_public_that_istio_restricts() {
     let open = bound(&format!("hosts: ['*'], http: [{{{TO_CART}}}]"));
     for restricted in [
         gateway(
-            "{port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: MUTUAL, credentialName: tls}}",
+            "{port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: MUTUAL, credentialName: tls, subjectAltNames: [a]}}",
         ),
         gateway(&HTTP.replace("hosts", "bind: 127.0.0.1, hosts")),
         gateway(HTTP).replace("ingress", "egress"),
@@ -86,5 +86,61 @@ fn nothing_becomes_public_that_istio_restricts() {
         let result = converted(&[&gateway(HTTP), &format!("AuthorizationPolicy {policy}")]);
         let mut own = result.findings.iter().filter(|finding| finding.object == "Gateway edge/public");
         assert_eq!(own.any(|finding| finding.severity == Severity::Widening), widens, "{policy}");
+    }
+}
+
+#[test]
+fn without_the_option_a_gateway_changes_nothing_but_the_warnings() {
+    let options = Options { converts_gateways: false, ..options() };
+    let both = bound(&format!("hosts: [cart], http: [{{{TO_CART}}}]")).replace("public", "public, mesh");
+    let policy = "AuthorizationPolicy istio-system/p {}";
+    let mut result = converted_with(&[&gateway(HTTP), &both, policy], &options);
+    result.resolve_widenings(false);
+    assert_eq!(result.objects, converted(&[&both.replace("edge/public, ", ""), policy]).objects);
+    assert!(result.findings.iter().all(|finding| finding.severity == Severity::Warning), "{result:#?}");
+    assert_eq!(result.findings.iter().filter(|finding| finding.reason.contains("--gateways")).count(), 2);
+}
+
+fn https(port: u16, host: &str, mode: &str, secret: &str) -> String {
+    format!(
+        "{{port: {{number: {port}, protocol: HTTPS}}, hosts: ['{host}'], tls: {{mode: {mode}, credentialName: {secret}}}}}"
+    )
+}
+
+#[test]
+fn mutual_servers_validate_the_clients_of_their_port() {
+    let servers = [
+        https(8443, "a.test", "MUTUAL", "a"),
+        https(8443, "b.test", "MUTUAL", "b, caCertCredentialName: a"),
+        https(443, "*", "SIMPLE", "a"),
+    ];
+    let result = converted(&[&gateway(&servers.join(", "))]);
+    let tls = "{frontend: {default: {}, perPort: [{port: 8443, tls: {validation: \
+        {caCertificateRefs: [{group: '', kind: ConfigMap, name: public-client-ca-8443}]}}}]}}";
+    assert_eq!(result.spec("Gateway", "public")["tls"], yaml(tls));
+    assert_eq!(result.spec("Gateway", "public")["listeners"].as_array().unwrap().len(), 3);
+}
+
+#[test]
+fn a_mutual_server_shares_no_port_with_other_roots_or_none() {
+    for (host, mode, widens) in [
+        ("b.test", "SIMPLE", false),
+        ("*.test", "SIMPLE", true),
+        ("b.test", "MUTUAL", false),
+        ("*", "MUTUAL", true),
+    ] {
+        let result = converted(&[&gateway(
+            &[https(443, host, mode, "b"), https(443, "shop/a.test", "MUTUAL", "a")].join(", "),
+        )]);
+        let spec = result.spec("Gateway", "public");
+        assert_eq!(
+            (spec["listeners"].as_array().unwrap().len(), spec["tls"].is_null()),
+            (1, mode == "SIMPLE")
+        );
+        assert_eq!(
+            result.findings.iter().any(|it| it.severity == Severity::Widening),
+            widens,
+            "{host} {mode}"
+        );
     }
 }
