@@ -3,6 +3,9 @@
 //! Invariant: the CLI shows what the servers respond, and makes changes only through their admin API. It decides nothing
 //! about the federation itself. Of the server, agent and proxy, it contains only the entry points.
 
+// The print macros panic on a closed pipe. `sealane_client::output` does not.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 mod access_review;
 pub mod args;
 pub mod backup;

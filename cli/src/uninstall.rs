@@ -24,6 +24,7 @@ use pagination::{PAGE_SIZE, PagedList};
 use sealane_agent_k8s::Kubernetes;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::{has_agent_entry, is_managed};
+use sealane_client::output;
 use sealane_core::labels::MANAGER_NAME;
 use sealane_core::name::Namespace;
 use serde_json::json;
@@ -122,16 +123,16 @@ impl Uninstaller {
 
     /// Prints what would be removed.
     async fn print_dry_run(&self) -> Result<()> {
-        println!("nothing was removed; with --yes, the command removes these objects:");
+        output::line("nothing was removed; with --yes, the command removes these objects:")?;
         if let Some(daemon_set) = self.find_node_proxy().await? {
-            println!("{:24} {}", kinds::DAEMON_SET.kind, display_name(&daemon_set));
+            output::line(&format!("{:24} {}", kinds::DAEMON_SET.kind, display_name(&daemon_set)))?;
         }
         for (kind, object) in self.find_gateway_workloads().await? {
-            println!("{:24} {}", kind.kind, display_name(&object));
+            output::line(&format!("{:24} {}", kind.kind, display_name(&object)))?;
         }
         for kind in &kinds::CLUSTER_RBAC_KINDS {
             if let Some(object) = self.find_node_rbac(kind).await? {
-                println!("{:24} {}", kind.kind, display_name(&object));
+                output::line(&format!("{:24} {}", kind.kind, display_name(&object)))?;
             }
         }
         for (kind, label) in &LABELLED_KINDS {
@@ -142,7 +143,7 @@ impl Uninstaller {
             while let Some(page) = pages.next().await? {
                 count += page.iter().filter(|object| is_managed(&object.metadata, label)).count();
             }
-            println!("{:24} {count}", kind.kind);
+            output::line(&format!("{:24} {count}", kind.kind))?;
         }
         for (kind, name, proof) in [(&kinds::STATEFUL_SET, MANAGER_NAME, OwnershipCheck::Chart)]
             .into_iter()
@@ -151,7 +152,7 @@ impl Uninstaller {
             if let Some((_, object)) = self.get_named(kind, name).await?
                 && proof.holds(&object)
             {
-                println!("{:24} {name}", kind.kind);
+                output::line(&format!("{:24} {name}", kind.kind))?;
             }
         }
         Ok(())

@@ -104,10 +104,15 @@ async fn rotate_root(args: RotateRootArgs) -> anyhow::Result<()> {
         true => vec![sealane_agent_identity::root_rotation::command::progress(&args.dir).await?],
         false => sealane_agent_identity::root_rotation::command::rotate(&args.dir, args.now).await?,
     };
-    for line in lines {
-        writeln!(std::io::stdout().lock(), "{line}")?;
+    lines.iter().try_for_each(|line| print_result(line))
+}
+
+/// Prints what a command has done. A closed pipe does not make that a failure.
+fn print_result(line: &str) -> anyhow::Result<()> {
+    match writeln!(std::io::stdout(), "{line}") {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 async fn workload_token(args: WorkloadTokenArgs) -> anyhow::Result<()> {
@@ -124,8 +129,7 @@ async fn workload_token(args: WorkloadTokenArgs) -> anyhow::Result<()> {
     }
     write_workload_token(&args.dir, claim, args.ttl, &args.out).await?;
     let (out, seconds) = (args.out.display(), args.ttl.as_secs());
-    writeln!(std::io::stdout().lock(), "wrote {out} (single use, valid for at most {seconds} s)")?;
-    Ok(())
+    print_result(&format!("wrote {out} (single use, valid for at most {seconds} s)"))
 }
 
 async fn run_agent(args: RunArgs) -> anyhow::Result<()> {

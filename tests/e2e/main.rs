@@ -9,6 +9,7 @@ mod alone;
 mod backup;
 mod balancing;
 mod check;
+mod closed_pipe;
 mod demo;
 mod dns;
 mod dumpable;

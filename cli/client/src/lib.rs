@@ -2,6 +2,9 @@
 //!
 //! The CLI and the demo share this crate. It depends on no server, agent or proxy code.
 
+// The print macros panic on a closed pipe. `sealane_client::output` does not.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod admin;
 pub mod credentials;
 pub mod exit;

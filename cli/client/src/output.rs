@@ -64,10 +64,28 @@ pub fn line(text: &str) -> Result<()> {
 /// # Errors
 /// Fails on any other write error.
 pub fn write(text: &str) -> Result<bool> {
+    write_bytes(text.as_bytes()).context("cannot write to standard output")
+}
+
+fn write_bytes(bytes: &[u8]) -> io::Result<bool> {
     let mut out = io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+    match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        other => other.map(|()| true).context("cannot write to standard output"),
+        other => other.map(|()| true),
+    }
+}
+
+/// Standard output that discards the bytes once its pipe is closed.
+#[derive(Debug)]
+pub struct DiscardingStdout;
+
+impl Write for DiscardingStdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        write_bytes(bytes).map(|_| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

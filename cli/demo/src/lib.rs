@@ -4,6 +4,9 @@
 //! the demo with its reason and a non-zero exit code. Each step is a function of the demo environment, and also an
 //! end-to-end test.
 
+// The print macros panic on a closed pipe. `sealane_client::output` does not.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod console;
 pub mod echo_app;
 pub mod harness;
@@ -14,7 +17,7 @@ use anyhow::{Context, Result, anyhow};
 use console::DemoConsole;
 use harness::LocalLab;
 use harness::wait::WaitTimeout;
-use sealane_client::output::quoted;
+use sealane_client::output::{self, quoted};
 use sealane_runtime::error_text::error_chain;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -134,7 +137,7 @@ pub fn show_logs(lab: &LocalLab) {
         let lines: Vec<&str> = text.lines().filter(is_notable).collect();
         if !lines.is_empty() {
             let last = lines[lines.len().saturating_sub(4)..].join("\n    ");
-            eprintln!("  {}:\n    {last}", entry.file_name().to_string_lossy());
+            output::print_progress(&format!("  {}:\n    {last}", entry.file_name().to_string_lossy()));
         }
     }
 }

@@ -123,7 +123,7 @@ pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: OutputForma
     let mut text = serde_json::to_vec_pretty(&diagnosis).context("cannot write JSON")?;
     text.push(b'\n');
     if args.to_standard_output() {
-        return io::stdout().lock().write_all(&text).context("cannot write to standard output");
+        return output::DiscardingStdout.write_all(&text).context("cannot write to standard output");
     }
     let path = named.unwrap_or_else(|| PathBuf::from(default_file_name(&diagnosis.made)));
     // Restrict the file to its owner, because it names clusters, services and addresses.

@@ -5,9 +5,12 @@ use crate::backup::{BackupLocation, VerifyingWriter, refuse_terminal};
 use crate::commands::token::TokenCommand;
 use crate::k8s::hub::{HubCluster, KUBECTL_EXEC_ARGS, SEALANE_COMMAND_ARGS};
 use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use sealane_client::output::DiscardingStdout;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -56,14 +59,32 @@ impl HubCluster {
             .chain(SEALANE_COMMAND_ARGS)
             .map(OsString::from)
             .chain(pod_arguments(command, arguments));
-        let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
+        // A closed pipe kills kubectl. That must end a stream, but no command that has work left.
+        let mut stdout = DiscardingStdout;
+        let through = match &mut backup {
+            Some(backup) => Some(backup as &mut dyn Write),
+            None if is_stream(command) => None,
+            None => Some(&mut stdout as &mut dyn Write),
+        };
         let ended =
             self.cluster().run_attached(exec_args, input, |stderr| self.rewrite_stderr(stderr), through)?;
         if let Some(backup) = backup.filter(|_| ended.success()) {
             backup.finish()?;
         }
+        if is_stream(command) && ended.signal() == Some(Signal::PIPE.as_raw()) {
+            return Ok(ExitCode::SUCCESS);
+        }
         let code = ended.code().and_then(|code| u8::try_from(code).ok());
         Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
+    }
+}
+
+/// Whether a command prints until it is stopped.
+fn is_stream(command: &Command) -> bool {
+    match command {
+        Command::Tap(_) => true,
+        Command::History(args) => args.watch,
+        _ => command.watch().watch,
     }
 }
 

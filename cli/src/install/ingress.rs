@@ -4,6 +4,7 @@ use super::steps::ensure_named_namespace;
 use crate::k8s::tools::KubectlCluster;
 use anyhow::Result;
 use sealane_agent_ingress::inputs::IngressNamespaces;
+use sealane_client::output;
 use serde_json::{Value, json};
 
 /// The chart's value `ingress.namespaces`.
@@ -24,9 +25,9 @@ pub(super) async fn prepare(cluster: &KubectlCluster, namespaces: Option<&Ingres
     }
     let find = ["get", "crd/gatewayclasses.gateway.networking.k8s.io", "--ignore-not-found", "--output=name"];
     if cluster.kubectl(&find, b"").await?.is_empty() {
-        eprintln!(
+        output::print_progress(
             "warning: the cluster lacks the CRDs of Gateway API, so it gets no GatewayClass. Install them, and run this \
-             command again"
+             command again",
         );
     }
     Ok(())

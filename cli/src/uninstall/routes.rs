@@ -9,6 +9,7 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use sealane_agent_ingress::inputs::CONTROLLER_NAME as INGRESS_CONTROLLER;
 use sealane_agent_k8s::object::LenientObject;
+use sealane_client::output;
 use sealane_route::compile::CONTROLLER_NAME;
 use serde_json::{Value, json};
 
@@ -38,7 +39,10 @@ pub(super) fn is_forbidden(error: &anyhow::Error) -> bool {
 fn end_if_forbidden<T>(error: anyhow::Error) -> Result<Option<T>> {
     match error.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => {
-            eprintln!("warning: {error}, so their status stays as it is: {}", status.message);
+            output::print_progress(&format!(
+                "warning: {error}, so their status stays as it is: {}",
+                status.message
+            ));
             Ok(None)
         }
         _ => Err(error),

@@ -107,10 +107,16 @@ pub async fn run(args: &MeshAddArgs, format: OutputFormat) -> Result<()> {
     for (root, end) in &ends {
         let root = root.as_slice().into();
         if let Some(named) = root_domain(&root).filter(|named| *named != spec.trust_domain) {
-            eprintln!("warning: the next root names the trust domain {named}: check --trust-domain");
+            output::print_progress(&format!(
+                "warning: the next root names the trust domain {named}: check --trust-domain"
+            ));
         }
         let hash = RootHash::of(&root);
-        eprintln!("root of {}: SHA-256 {hash}, expires {}", spec.trust_domain, clock::rfc3339(*end));
+        output::print_progress(&format!(
+            "root of {}: SHA-256 {hash}, expires {}",
+            spec.trust_domain,
+            clock::rfc3339(*end)
+        ));
     }
     ensure!(
         roots.is_empty() || ends.iter().any(|(_, end)| *end > clock::now()),

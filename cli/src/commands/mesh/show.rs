@@ -128,7 +128,7 @@ pub async fn run(client: &StatusClient, args: &MeshShowArgs, format: OutputForma
             istio::manifest(&setup)?
         }
     };
-    setup.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    setup.warnings.iter().for_each(|warning| output::print_progress(&format!("warning: {warning}")));
     output::print(format, &setup, |_| text.trim_end().to_owned())
 }
 

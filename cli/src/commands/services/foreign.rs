@@ -32,9 +32,9 @@ pub(super) async fn of_cluster(
 ) -> Result<Vec<ForeignObject>> {
     let OneCluster { foreign: mut objects, more_foreign, .. } = client.cluster(cluster).await?;
     if more_foreign > 0 {
-        eprintln!(
+        output::print_progress(&format!(
             "warning: ForeignServices of {cluster} may be missing: its agent's report omits {more_foreign} objects"
-        );
+        ));
     }
     objects.retain(|object| {
         object.kind == ForeignKind::Service.as_str()
