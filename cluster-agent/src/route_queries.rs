@@ -122,18 +122,24 @@ impl RouteQuerySources {
             }
             RouteQuery::Simulate { objects, received } => {
                 // Parse before taking the index's lock, because regular expressions compile slowly.
-                let objects =
-                    objects.iter().map(|document| parse(document, config)).collect::<Result<_, _>>()?;
+                let objects = objects
+                    .iter()
+                    .map(|document| parse(document, config, self.source.creation_time()))
+                    .collect::<Result<_, _>>()?;
                 let index = index();
                 let model = TrafficModel::new(self, config, &index);
                 RouteAnswer::Simulate(simulate::simulate(model, ingress.as_deref(), objects, received)?)
             }
         };
-        let encoded = serde_json::to_vec(&answer).map_err(|error| error.to_string())?;
-        match encoded.len() {
-            ..=MAX_ANSWER_BYTES => Ok(encoded),
-            _ => Err("the response would be larger than 1 MiB: name fewer objects, or one port".to_owned()),
-        }
+        encode(&answer)
+    }
+}
+
+fn encode(answer: &RouteAnswer) -> Result<Vec<u8>, String> {
+    let encoded = serde_json::to_vec(answer).map_err(|error| error.to_string())?;
+    match encoded.len() {
+        ..=MAX_ANSWER_BYTES => Ok(encoded),
+        _ => Err("the response would be larger than 1 MiB: name fewer objects, or one port".to_owned()),
     }
 }
 
@@ -145,10 +151,14 @@ fn object_key(document: &RoutingDocument) -> Result<ObjectKey, String> {
     })
 }
 
-/// Parses a document as if it were applied now. An existing object keeps its age, and a new one is the youngest.
-fn parse(document: &RoutingDocument, config: &SharedProxyConfig) -> Result<RoutingObject, String> {
+/// Parses a document as if it were applied now. An existing object keeps its age, and a new one gets `created`.
+fn parse(
+    document: &RoutingDocument,
+    config: &SharedProxyConfig,
+    created: Millis,
+) -> Result<RoutingObject, String> {
     let key = object_key(document)?;
-    let created = config.routes.objects().get(&key).map_or(Millis(u64::MAX), |object| object.meta.created);
+    let created = config.routes.objects().get(&key).map_or(created, |object| object.meta.created);
     let meta = ObjectMetadata { key, generation: 0, created, scope: document.scope.clone() };
     Ok(RoutingObject::parse(meta, document.spec.as_ref().unwrap_or(&serde_json::Value::Null)))
 }

@@ -3,6 +3,7 @@
 use futures::stream::{self, StreamExt};
 use sealane_agent_source::kubernetes::{RouteLookup, look_up_route};
 use sealane_api::routes::ObjectAbsence;
+use sealane_core::time::Millis;
 use sealane_route::object::ObjectKey;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +29,11 @@ impl fmt::Debug for ObjectSource {
 }
 
 impl ObjectSource {
+    /// The creation time of a simulated new object. An API server makes it the youngest. Nothing stamps a manifest, so its name decides.
+    pub(super) fn creation_time(&self) -> Millis {
+        Millis(if matches!(self, ObjectSource::Manifests) { 0 } else { u64::MAX })
+    }
+
     /// Which of the objects that the agent lacks do not exist. An object whose lookup fails or times out may exist.
     pub(super) async fn absences(&self, lacking: Vec<ObjectKey>) -> BTreeMap<ObjectKey, ObjectAbsence> {
         let absence = |key: ObjectKey| async move { self.absence(&key).await.map(|absence| (key, absence)) };

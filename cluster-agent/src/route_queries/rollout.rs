@@ -17,7 +17,7 @@ use sealane_api::agent_routes::{
 use sealane_api::routes::{LaggingProxies, RolloutState};
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::name::{ClusterName, PodKey};
-use sealane_core::time::Revision;
+use sealane_core::time::{Millis, Revision};
 use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
 use sealane_route::compile::{ParentStatus, RouteCondition};
 use sealane_route::object::{GatewayParentRef, ObjectKey, ParentRef, RoutingObject, TargetKind};
@@ -161,7 +161,7 @@ fn check_object(
     });
     let own = current.own.as_ref().or(at_gateways.as_ref().map(|version| version.object));
     let wanted = document.spec.as_ref().filter(|_| own.is_some() || ingress.is_some());
-    let wanted = wanted.map(|_| parse(document, config)).transpose()?;
+    let wanted = wanted.map(|_| parse(document, config, Millis(0))).transpose()?;
     let parents = wanted.iter().flat_map(|wanted| &wanted.gateway_parents);
     let gateway =
         parents.filter_map(|parent| Some(gateway_controller(ingress?, parent))).max().unwrap_or_default();

@@ -46,7 +46,8 @@ pub(super) async fn check_previews(federation: &LocalFederation, file: &Path) ->
         (route("public", &public, &to("cart")), "nothing changes"),
         (route("public", &public, &slow), "retries of HTTPRoute shop/public rules[0] would change"),
         (route("public", &public, &to("crat")), "BackendNotFound"),
-        (route("younger", &public, &to("cart-v2")), "would get no traffic"),
+        (route("canary", &public, &to("cart-v2")), "HTTPRoute shop/canary rules[0]"),
+        (route("sorts-last", &public, &to("cart-v2")), "would get no traffic"),
         (route("public", &json!({"name": "public", "port": 1}), &to("cart")), "NoMatchingParent"),
         (route("public", &json!({"name": "other"}), &to("cart")), "no existing Gateway"),
     ] {
