@@ -42,11 +42,27 @@ impl LocalIngress {
     /// # Errors
     /// Fails if the proxy does not become ready.
     pub async fn start(cluster: &LabCluster, address: Ipv4Addr, service: &str) -> Result<Self> {
-        let mut ingress = LocalIngress { address, certificate: write_secret(cluster)?, proxy: None };
+        let certificate = write_secret(cluster)?;
         cluster.apply("shop.public.gateway", &gateway_and_route(service))?;
+        Self::enrol(cluster, address, certificate, &[]).await
+    }
+
+    /// Starts the proxy at `address` with these options, for a Gateway and a Secret that the caller has written.
+    ///
+    /// # Errors
+    /// Fails if the proxy does not become ready.
+    pub async fn enrol(
+        cluster: &LabCluster,
+        address: Ipv4Addr,
+        certificate: CertificateDer<'static>,
+        options: &[&str],
+    ) -> Result<Self> {
+        let mut ingress = LocalIngress { address, certificate, proxy: None };
         let identity = ["--namespace", "shop", "--service-account", "sealane-ingress-public"];
         let token = cluster.workload_token("ingress", &identity).await?;
-        ingress.run_proxy(cluster, &["--token-file".into(), token.into()]).await?;
+        let mut arguments = os_args(options);
+        arguments.extend([OsString::from("--token-file"), token.into()]);
+        ingress.run_proxy(cluster, &arguments).await?;
         Ok(ingress)
     }
 
