@@ -16,12 +16,13 @@ mod grpc;
 mod haproxy;
 mod hop;
 mod identities;
+pub(crate) mod ingress;
 pub(crate) mod link;
 mod load;
 mod loopback;
 mod namespace;
 pub(crate) mod node;
-mod peer;
+pub(crate) mod peer;
 mod results;
 mod rules;
 mod sealane;
@@ -39,7 +40,7 @@ use load::{LoadResult, LoadTarget};
 use sealane_demo::harness::LocalLab;
 use sealane_runtime::process::raise_descriptor_limit;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long connections stay idle before memory is measured.
@@ -280,22 +281,16 @@ pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
 
 async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
     let sealane = binary()?;
-    let proxy = args.proxy.clone().unwrap_or_else(|| sealane.with_file_name("sealane-proxy"));
-    ensure!(proxy.exists(), "there is no {}: build it, or set --proxy", proxy.display());
+    let proxy = proxy_binary(args.proxy.as_deref(), &sealane)?;
     let baseline = args.baseline.as_deref().map(|program| BaselinePrograms::detect(program, &sealane));
     let programs = ProxyPrograms {
         baseline: baseline.transpose()?,
         sealane,
-        proxy: std::path::absolute(proxy)?,
+        proxy,
         envoy: sealane_tests::third_party::envoy::fetch().await?,
         haproxy: HaproxyProduct::fetch()?,
     };
-    let outside = if namespace::inside() {
-        None
-    } else {
-        let Err(why) = namespace::enter();
-        Some(why)
-    };
+    let network = namespace::enter_if_possible();
     raise_descriptor_limit()?;
     let services = args.includes_load(LoadKind::Services).then(services::check_requirements);
     let skipped = services.as_ref().and_then(|checked| checked.as_ref().err());
@@ -331,7 +326,7 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
             repetition.services = Some(services::measure(&programs).await?);
         }
     }
-    let mut report = results::report(&args, &repetitions, &programs.haproxy.name, outside);
+    let mut report = results::report(&args, &repetitions, &programs.haproxy.name, network);
     report.notes.extend(skipped);
     Ok(report)
 }
@@ -347,6 +342,13 @@ fn binary() -> Result<PathBuf> {
     };
     ensure!(binary.exists(), "there is no {}: build the workspace first, in this profile", binary.display());
     Ok(binary)
+}
+
+/// The proxy under test: the one of `--proxy`, otherwise the one beside `sealane`.
+fn proxy_binary(chosen: Option<&Path>, sealane: &Path) -> Result<PathBuf> {
+    let proxy = chosen.map_or_else(|| sealane.with_file_name("sealane-proxy"), Path::to_owned);
+    ensure!(proxy.exists(), "there is no {}: build it, or set --proxy", proxy.display());
+    Ok(std::path::absolute(proxy)?)
 }
 
 impl ProxyPrograms {

@@ -69,6 +69,9 @@ enum BenchCommand {
     /// Measure requests and throughput through a sidecar, a gateway and a second sidecar, compared with Envoy and HAProxy in
     /// the same positions.
     Datapath(datapath::DatapathArgs),
+    /// Measure a Gateway's requests, TLS handshakes, large route tables and route changes, compared with HAProxy, nginx and
+    /// Envoy.
+    Ingress(datapath::ingress::IngressArgs),
     /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
     /// that does not read, or packet loss.
     Link(datapath::link::LinkArgs),
@@ -115,6 +118,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Datapath(args) => datapath::run(args).await,
         BenchCommand::Node(args) => datapath::node::run(args).await,
         BenchCommand::Outliers(args) => outliers::run(args).await,
+        BenchCommand::Ingress(args) => datapath::ingress::run(args).await,
         BenchCommand::Link(args) => datapath::link::run(args).await,
     }
 }

@@ -27,7 +27,7 @@ pub(crate) const PIECE_BYTES: usize = 4 * CHUNK;
 pub(crate) const CHUNK: usize = 256 * 1024;
 
 /// The size of a response body, in bytes.
-const RESPONSE_BODY_BYTES: usize = 1024;
+pub(crate) const RESPONSE_BODY_BYTES: usize = 1024;
 
 /// The POST request that the load generators send.
 pub(crate) fn post_request() -> Vec<u8> {

@@ -1,20 +1,14 @@
 //! The gRPC load and its backend.
 
-use super::load::{
-    CpuStopwatch, LoadResult, LoadTarget, WARM_UP_PERIOD, block_on_local, check_still_running,
-};
-use crate::quantile::LatencySamples;
+use super::load::{ClosedLoop, LoadResult, LoadTarget, block_on_local};
 use anyhow::{Context, Result};
 use sealane_lab::grpc::{EchoClient, EchoServer};
-use std::cell::Cell;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 
 /// The number of HTTP/2 connections that the clients share.
-const CONNECTIONS: usize = 4;
+pub(super) const CONNECTIONS: usize = 4;
 /// The message of every request and response.
 const PAYLOAD: &[u8] = &[b'x'; 1024];
 
@@ -51,20 +45,10 @@ pub(crate) fn unary_calls(target: &LoadTarget, clients: usize, span: Duration) -
         for _ in 0..CONNECTIONS {
             connections.push(EchoClient::connect(target.entry).await?);
         }
-        let (count, mut tasks) = (Rc::new(Cell::new(0u64)), JoinSet::new());
+        let mut load = ClosedLoop::default();
         for mut client in connections.into_iter().cycle().take(clients) {
-            let count = Rc::clone(&count);
-            tasks.spawn_local(async move {
-                loop {
-                    client.unary(PAYLOAD).await?;
-                    count.set(count.get() + 1);
-                }
-            });
+            load.add_client(async move || client.unary(PAYLOAD).await.map(drop));
         }
-        tokio::time::sleep(WARM_UP_PERIOD).await;
-        let (watch, before) = (CpuStopwatch::start(&target.hops)?, count.get());
-        tokio::time::sleep(span).await;
-        check_still_running(&mut tasks)?;
-        watch.stop(count.get() - before, LatencySamples::default())
+        load.measure(&target.hops, span).await
     })
 }

@@ -2,11 +2,10 @@
 //! SPIFFE IDs, so it checks the root and the server name.
 
 use super::identities::{CALLED, CALLER, ROOT_CERT_FILE, SERVER_NAME};
-use super::peer::{ChainAddresses, PeerProduct};
-use anyhow::{Context, Result};
+use super::peer::{self, ChainAddresses, PeerProduct};
+use anyhow::Result;
 use sealane_tests::third_party::debian::{self, DebianProgram};
 use std::path::Path;
-use std::process::Command;
 
 /// The configuration that all HAProxy hops share: one thread, and the same TLS settings as the other products. Idle
 /// connections stay open, as with the other products.
@@ -40,13 +39,7 @@ impl HaproxyProduct {
     /// Fails if HAProxy cannot be downloaded or does not run.
     pub(crate) fn fetch() -> Result<Self> {
         let program = debian::with_libraries("haproxy", "haproxy", "usr/sbin/haproxy")?;
-        let output = Command::new(&program.binary).envs(program.environment.clone()).arg("-v").output();
-        let output = output.with_context(|| format!("cannot run {}", program.binary.display()))?.stdout;
-        let version = String::from_utf8_lossy(&output).split([' ', '-']).nth(2).map(str::to_owned);
-        Ok(HaproxyProduct {
-            name: format!("HAProxy {}", version.context("HAProxy tells no version")?),
-            program,
-        })
+        Ok(HaproxyProduct { name: format!("HAProxy {}", peer::version(&program)?), program })
     }
 }
 
@@ -80,10 +73,6 @@ impl PeerProduct for HaproxyProduct {
     }
 
     fn command(&self, configuration: &Path) -> Vec<String> {
-        let settings =
-            self.program.environment.iter().map(|(name, value)| format!("{name}={}", value.display()));
-        let path = |path: &Path| path.to_string_lossy().into_owned();
-        let program = [path(&self.program.binary), "-db".into(), "-f".into(), path(configuration)];
-        std::iter::once("env".to_owned()).chain(settings).chain(program).collect()
+        peer::command_line(&self.program, &["-db", "-f", &configuration.to_string_lossy()])
     }
 }

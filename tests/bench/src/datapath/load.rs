@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
@@ -25,9 +25,9 @@ const WARM_ROUNDS: usize = 100;
 /// The number of connections of the paced (open-loop) load.
 const PACED_CONNECTIONS: u32 = 32;
 /// The number of clients that open connections concurrently.
-const CONNECT_CONCURRENCY: usize = 16;
+pub(super) const CONNECT_CONCURRENCY: usize = 16;
 /// The timeout for one response. Exceeding it aborts the run.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of running one benchmark load against one proxy chain.
 #[derive(Debug, Default, Clone)]
@@ -115,9 +115,15 @@ pub(crate) async fn round_trip(stream: &mut TcpStream, answer: &mut [u8]) -> Res
     send_request(stream, REQUEST, answer).await
 }
 
-async fn send_request(stream: &mut TcpStream, request: &[u8], answer: &mut [u8]) -> Result<()> {
+/// Sends an HTTP/1.1 request, and reads the backend's response into `answer`.
+pub(super) async fn send_request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    request: &[u8],
+    answer: &mut [u8],
+) -> Result<()> {
     let exchange = async {
         stream.write_all(request).await?;
+        stream.flush().await?;
         let mut have = 0;
         while !is_complete_response(&answer[..have])? {
             have += nonzero_read(stream.read(&mut answer[have..]).await)?;
@@ -167,6 +173,34 @@ pub(crate) fn check_still_running(tasks: &mut JoinSet<Result<()>>) -> Result<()>
     }
 }
 
+/// Clients that each repeat an operation without a pause. They run inside [`block_on_local`].
+#[derive(Default)]
+pub(super) struct ClosedLoop {
+    completed: Rc<Cell<u64>>,
+    clients: JoinSet<Result<()>>,
+}
+
+impl ClosedLoop {
+    pub(super) fn add_client(&mut self, mut operation: impl AsyncFnMut() -> Result<()> + 'static) {
+        let completed = Rc::clone(&self.completed);
+        self.clients.spawn_local(async move {
+            loop {
+                operation().await?;
+                completed.set(completed.get() + 1);
+            }
+        });
+    }
+
+    /// Counts the operations during `span`, after a warm-up. Fails if any operation has failed.
+    pub(super) async fn measure(mut self, hops: &HopProcesses, span: Duration) -> Result<LoadResult> {
+        tokio::time::sleep(WARM_UP_PERIOD).await;
+        let (watch, before) = (CpuStopwatch::start(hops)?, self.completed.get());
+        tokio::time::sleep(span).await;
+        check_still_running(&mut self.clients)?;
+        watch.stop(self.completed.get() - before, LatencySamples::default())
+    }
+}
+
 impl LoadTarget {
     /// Runs a closure in the client's network namespace.
     pub(crate) fn in_client_network<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
@@ -189,25 +223,13 @@ impl LoadTarget {
     /// The same with any request.
     pub(crate) fn closed_loop(&self, request: &[u8], clients: usize, span: Duration) -> Result<LoadResult> {
         block_on_local(async {
-            let count = Rc::new(Cell::new(0u64));
-            let mut tasks = JoinSet::new();
+            let mut load = ClosedLoop::default();
             for _ in 0..clients {
                 let mut stream = open(self.entry).await?;
-                let (count, request) = (Rc::clone(&count), request.to_vec());
-                tasks.spawn_local(async move {
-                    let mut answer = response_buffer();
-                    loop {
-                        send_request(&mut stream, &request, &mut answer).await?;
-                        count.set(count.get() + 1);
-                    }
-                });
+                let (request, mut answer) = (request.to_vec(), response_buffer());
+                load.add_client(async move || send_request(&mut stream, &request, &mut answer).await);
             }
-            tokio::time::sleep(WARM_UP_PERIOD).await;
-            let (watch, before) = (CpuStopwatch::start(&self.hops)?, count.get());
-            tokio::time::sleep(span).await;
-            let done = watch.stop(count.get() - before, LatencySamples::default())?;
-            check_still_running(&mut tasks)?;
-            Ok(done)
+            load.measure(&self.hops, span).await
         })
     }
 

@@ -44,6 +44,18 @@ pub(crate) fn enter() -> Result<Infallible> {
     Err(command.arg(own).args(std::env::args_os().skip(1)).env(INSIDE_ENV_VAR, "1").exec().into())
 }
 
+/// Like [`enter`], but stays in the machine's namespace if none can be created. Returns a note for the report that says
+/// where the benchmark runs.
+pub(crate) fn enter_if_possible() -> String {
+    let location = if inside() {
+        "In a network namespace of the run's own".to_owned()
+    } else {
+        let Err(why) = enter();
+        format!("In the machine's own network namespace, because none could be made ({why:#})")
+    };
+    format!("{location}; congestion control of every socket: {}.", congestion_control())
+}
+
 /// The TCP congestion control algorithm of this process and its children.
 pub(crate) fn congestion_control() -> String {
     std::fs::read_to_string(CONGESTION_CONTROL)

@@ -6,8 +6,10 @@ use super::hop::{HOPS, HopProcesses};
 use super::{grpc, identities, load};
 use anyhow::{Context, Result};
 use sealane_demo::harness::{ChildProcess, LocalLab, ProcessLauncher, wait};
+use sealane_tests::third_party::debian::DebianProgram;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// The timeout for all three processes to start.
@@ -80,8 +82,6 @@ impl PeerChain {
             backend,
             files,
         };
-        // Use `setpriv`, because other products do not exit when their parent dies.
-        let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
         let mut processes = Vec::new();
         for (hop, configuration) in HOPS.into_iter().zip(product.configurations(&plan)) {
             // Always name the configuration file `.json`: Envoy detects the format by the extension, and HAProxy ignores the
@@ -89,8 +89,7 @@ impl PeerChain {
             let file = plan.files.join(format!("{hop}.json"));
             std::fs::write(&file, configuration)
                 .with_context(|| format!("cannot write {}", file.display()))?;
-            let arguments = [vec!["--pdeathsig".into(), "KILL".into()], product.command(&file)].concat();
-            processes.push(launcher.start(&format!("{name}-{hop}"), &arguments)?);
+            processes.push(start_process(lab, &format!("{name}-{hop}"), product.command(&file))?);
         }
         let answered = async || {
             if product.is_grpc() {
@@ -104,4 +103,31 @@ impl PeerChain {
         let hops = HopProcesses::of(processes.iter().map(|process| vec![process.id()]).collect());
         Ok(PeerChain { entry: plan.entry, hops, _processes: processes })
     }
+}
+
+/// Starts a process of another product.
+pub(crate) fn start_process(lab: &LocalLab, name: &str, command: Vec<String>) -> Result<ChildProcess> {
+    // Use `setpriv`, because other products do not exit when their parent dies.
+    let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
+    launcher.start(name, &[vec!["--pdeathsig".into(), "KILL".into()], command].concat())
+}
+
+/// The command that runs a program with its environment variables and these arguments.
+pub(crate) fn command_line(program: &DebianProgram, arguments: &[&str]) -> Vec<String> {
+    let mut command = vec!["env".to_owned()];
+    command.extend(program.environment.iter().map(|(name, value)| format!("{name}={}", value.display())));
+    command.push(program.binary.to_string_lossy().into_owned());
+    command.extend(arguments.iter().map(ToString::to_string));
+    command
+}
+
+/// The first version number that a program prints for `-v`.
+pub(crate) fn version(program: &DebianProgram) -> Result<String> {
+    let name = program.binary.display();
+    let output = Command::new(&program.binary).envs(program.environment.clone()).arg("-v").output();
+    let output = output.with_context(|| format!("cannot run {name}"))?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let version =
+        text.split([' ', '-', '/', '\n']).find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+    version.map(str::to_owned).with_context(|| format!("{name} prints no version: {text}"))
 }

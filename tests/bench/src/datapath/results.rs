@@ -5,8 +5,8 @@ use super::figure::RepeatedMeasurement;
 use super::hop::{BenchRoute, HOPS, KernelUsage};
 use super::load::LoadResult;
 use super::{
-    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, access, namespace, rules, services,
-    slow_pod, telemetry,
+    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, access, rules, services, slow_pod,
+    telemetry,
 };
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
@@ -35,7 +35,7 @@ pub(crate) fn report(
     args: &DatapathArgs,
     found: &[Repetition],
     haproxy: &str,
-    outside: Option<anyhow::Error>,
+    network: String,
 ) -> BenchReport {
     let mut report = BenchReport::new("Data path: sidecar, gateway, sidecar");
     add(&mut report, &LOOPBACK, args, found);
@@ -47,7 +47,7 @@ pub(crate) fn report(
     report.tables.extend(services::table(found));
     report.ratios.extend(rules::ratios(found).chain(telemetry::ratios(found)).chain(access::ratios(found)));
     report.tables.extend(access::table(found));
-    report.notes = notes(args, haproxy, outside);
+    report.notes = notes(args, haproxy, network);
     report
         .notes
         .extend(args.baseline.iter().map(|program| format!("The baseline is {}.", program.display())));
@@ -83,13 +83,9 @@ pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathA
     report.tables.extend(tables.map(|table| ReportTable { caption: named(table.caption), ..table }));
 }
 
-fn notes(args: &DatapathArgs, haproxy: &str, outside: Option<anyhow::Error>) -> Vec<String> {
-    let location = match outside {
-        None => "In a network namespace of the run's own".to_owned(),
-        Some(why) => format!("In the machine's own network namespace, because none could be made ({why:#})"),
-    };
+fn notes(args: &DatapathArgs, haproxy: &str, network: String) -> Vec<String> {
     vec![
-        format!("{location}; congestion control of every socket: {}.", namespace::congestion_control()),
+        network,
         format!(
             "{} with tcp_proxy or http_connection_manager in its sidecars, and {haproxy} with mode http and http-reuse \
              always. Worker threads: {} in Sealane's proxies, 1 in the others. No gateway decrypts. All: TLS 1.3, P-256 \

@@ -3,8 +3,9 @@
 use super::CaseService;
 use crate::datapath::envoy::command;
 use crate::datapath::envoy::config::{EnvoyProtocol, address, chain, listener, with_protocol};
+use crate::datapath::peer;
 use anyhow::{Context, Result};
-use sealane_demo::harness::{ChildProcess, LocalLab, ProcessLauncher};
+use sealane_demo::harness::{ChildProcess, LocalLab};
 use sealane_lab::faults::application::FaultyServer;
 use sealane_lab::faults::client::Protocol;
 use serde_json::{Value, json};
@@ -23,10 +24,7 @@ pub(super) async fn start(
     let config = json!({ "static_resources": { "listeners": listeners, "clusters": clusters } });
     let file = lab.path().join("envoy.json");
     std::fs::write(&file, config.to_string()).with_context(|| format!("cannot write {}", file.display()))?;
-    // Use `setpriv`, because Envoy does not exit when its parent dies.
-    let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
-    let arguments = [vec!["--pdeathsig".into(), "KILL".into()], command(&binary, &file)].concat();
-    Ok((launcher.start("envoy", &arguments)?, addresses))
+    Ok((peer::start_process(lab, "envoy", command(&binary, &file))?, addresses))
 }
 
 fn protocol(service: &CaseService) -> EnvoyProtocol {

@@ -143,7 +143,7 @@ fn downstream(files: &Path) -> Value {
     })
 }
 
-fn bootstrap(listener: &Value, clusters: Vec<Value>) -> Value {
+pub(crate) fn bootstrap(listener: &Value, clusters: Vec<Value>) -> Value {
     json!({ "static_resources": { "listeners": [listener], "clusters": clusters } })
 }
 
