@@ -268,7 +268,7 @@ mod tests {
     fn route(spec: Value) -> RoutingObject {
         let [kind, namespace, name] = ["HTTPRoute", "shop", "cart"].map(str::to_owned);
         let document = RoutingDocument { kind, namespace, name, scope: None, spec: Some(spec) };
-        parse(&document, &SharedProxyConfig::default()).unwrap()
+        parse(&document, &SharedProxyConfig::default(), Millis(0)).unwrap()
     }
 
     #[test]
