@@ -116,7 +116,7 @@ async fn refused_outside_clients_are_no_fault_in_the_overview() {
         &html,
         &["Success rate 100%", "Refused by the mesh 0% 0 requests; Gateways refused 50 from outside"],
     );
-    assert!(html.contains(r#"<div class="tile good"><dt>Refused by the mesh"#), "{html}");
+    assert!(html.contains(r#"<div class="tile well"><dt>Refused by the mesh"#), "{html}");
 }
 
 /// Every text of every response has markup and control characters.
