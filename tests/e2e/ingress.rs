@@ -1,6 +1,7 @@
 //! Tests a Gateway from its manifests to an HTTPS client. Its backends are in another network.
 
 mod access;
+mod listeners;
 mod pipeline;
 
 use anyhow::{Context, Result, ensure};
@@ -103,6 +104,7 @@ fn a_gateway_follows_its_routes_and_certificates() {
         wait::until_true("the deleted certificate is removed", WAIT_TIMEOUT, is_removed).await?;
         ensure!(http::get(gateway.socket(HTTP_PORT), "/").await?.status == 200, "the other listener works");
         ensure!(health().await?.status == 503);
+        listeners::check_shared_port(lab, &federation, &mut east, &mut gateway).await?;
         access::check_who_may_enter(&federation, &east, &gateway).await
     });
 }

@@ -12,6 +12,7 @@ pub mod faults;
 pub mod fixtures;
 pub mod forward_proxy;
 pub mod grpc;
+pub mod https_client;
 pub mod interfaces;
 pub mod pki;
 pub mod released;
