@@ -24,7 +24,8 @@ pub const HTTPS_PORT: u16 = 18_443;
 pub const HEALTH_PORT: u16 = 15_021;
 /// The name of the manifest that holds the Secret.
 pub const SECRET_MANIFEST: &str = "shop.public.secret";
-const ADMIN_PORT: u16 = 15_100;
+/// The port of the admin listener.
+pub const ADMIN_PORT: u16 = 15_100;
 
 /// A Gateway with one proxy.
 #[derive(Debug)]
@@ -109,20 +110,12 @@ impl LocalIngress {
     /// Fails if the proxy does not present the latest certificate.
     pub async fn connect(&self) -> Result<KeepAliveConnection> {
         let stream = TcpStream::connect(self.socket(HTTPS_PORT)).await.context("cannot connect")?;
-        https_over(stream, std::slice::from_ref(&self.certificate)).await
+        let mut config = sealane_trust::tls::web_client(std::slice::from_ref(&self.certificate))?;
+        config.alpn_protocols.clear();
+        let handshake = TlsConnector::from(Arc::new(config)).connect(HOST.try_into()?, stream);
+        let stream = tokio::time::timeout(http::REQUEST_TIMEOUT, handshake).await??;
+        KeepAliveConnection::over(stream, HOST.to_owned()).await
     }
-}
-
-/// Begins HTTPS to [`HOST`] on a connection.
-///
-/// # Errors
-/// Fails if the server's certificate leads to none of the roots.
-pub async fn https_over(stream: TcpStream, roots: &[CertificateDer<'_>]) -> Result<KeepAliveConnection> {
-    let mut config = sealane_trust::tls::web_client(roots)?;
-    config.alpn_protocols.clear();
-    let handshake = TlsConnector::from(Arc::new(config)).connect(HOST.try_into()?, stream);
-    let stream = tokio::time::timeout(http::REQUEST_TIMEOUT, handshake).await??;
-    KeepAliveConnection::over(stream, HOST.to_owned()).await
 }
 
 /// The manifest of the Gateway's Secret, from two PEM texts.

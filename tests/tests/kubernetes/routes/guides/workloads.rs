@@ -53,8 +53,8 @@ pub(super) async fn deploy(environment: &Environment) -> Result<()> {
     for (items, cluster, mode) in [(&mut west, "west", "sidecar"), (&mut east, "east", "disabled")] {
         // The sample application does not finish its requests when it is stopped.
         let mut store = server(cluster, "store", "store", mode);
-        store["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 8}}});
-        store["spec"]["terminationGracePeriodSeconds"] = json!(10);
+        store["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 20}}});
+        store["spec"]["terminationGracePeriodSeconds"] = json!(22);
         items.extend([store, service("store", "store"), export("store")]);
     }
     tokio::try_join!(
