@@ -1,5 +1,6 @@
 //! Tests HTTP and gRPC from a meshed caller with programs that others wrote, and with released versions.
 
+mod browser;
 mod collector;
 mod grpc_interop;
 mod h2spec;

@@ -88,7 +88,7 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
             apply_bad_manifest(&world)?;
         }
         let (_ui, link) = pages(&world).await?;
-        let mut browser = HeadlessBrowser::start(&program, lab).await?;
+        let mut browser = HeadlessBrowser::start(&program, lab, &[]).await?;
         browser.open(&link).await?;
         browser
             .until("location.pathname === '/ui/' && document.readyState === 'complete'", WAIT_TIMEOUT)
