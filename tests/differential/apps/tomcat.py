@@ -8,9 +8,9 @@ from harness import APPS, Lab, Service, request
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 
-def deploy(lab: Lab, name: str = "app", pods: int = 3) -> Service:
+def deploy(lab: Lab, name: str = "app", pods: int = 3, protocol: str = "http") -> Service:
     classes = lab.directory.parent / "classes"
     if not classes.exists():
         lab.run(["javac", *(f"-J{option}" for option in JVM_OPTIONS), "-d", classes, APPS / "TomcatApp.java"])
     command = ["java", *JVM_OPTIONS, "-cp", f"{classes}:{os.environ['CLASSPATH']}", "TomcatApp"]
-    return lab.deploy(lambda pod: command, name, pods, ready=lambda pod: request(pod.address).status == 200)
+    return lab.deploy(lambda pod: command, name, pods, protocol, ready=lambda pod: request(pod.address).status == 200)

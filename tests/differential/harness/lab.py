@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 from .client import is_listening
-from .mesh import Mesh, Topology
+from .ingress import Ingress
+from .mesh import HTTP_PORT_NAMES, Mesh, Topology
 from .process import Command, Environment, Process, environment
 from .service import Pod, Service
 from .wait import eventually, wait_until
 
-HTTP_PORT_NAMES = ("http", "http2", "grpc")
 CLIENT_TIMEOUT = 600
 LOG_TAIL_LINES = 8
 
@@ -25,6 +25,9 @@ class Lab:
         self.directory = directory
         self.packages = packages
         self.mesh = mesh
+        self.is_ingress_run = isinstance(mesh, Ingress)
+        self.h2c = "http2" if self.is_ingress_run else "http"
+        """The port name for a server that must get HTTP/2. A sidecar keeps the client's version, but an ingress does not."""
         self.client_ip = topology["client_ip"]
         self.pod_ips = topology["pod_ips"]
         self._topology = topology
@@ -49,7 +52,7 @@ class Lab:
         spec = self._topology["services"][name]
         port = spec["port"]
         members = [Pod(pod["name"], i, pod["ip"], port, self.directory / f"{name}-{i + 1}") for i, pod in enumerate(spec["pods"][:pods])]
-        service = Service(name, protocol, members, launch, ready, self.mesh, f"{self.client_ip}:{port}")
+        service = Service(name, protocol, members, launch, ready, self.mesh)
         self._services.append(service)
         service.start(*members)
         return service
@@ -87,8 +90,8 @@ class Lab:
         copy.write_text(text)
         return copy
 
-    def has_bypassed_sidecar(self) -> bool:
-        """Whether this is a mesh run with an HTTP service, and the caller's sidecar has counted no request."""
+    def has_bypassed_proxy(self) -> bool:
+        """Whether this run has an HTTP service, and the caller's sidecar or the ingress has counted no request."""
         mesh = self.mesh
         if not mesh or not any(service.protocol in HTTP_PORT_NAMES for service in self._services):
             return False

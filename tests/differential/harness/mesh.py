@@ -8,6 +8,9 @@ from typing import Any, TextIO, TypedDict
 from .client import request
 from .wait import wait_until
 
+HTTP_PORT_NAMES = ("http", "http2", "grpc")
+SEALANE_API = "sealane.dev/v1alpha1"
+
 
 class PodTopology(TypedDict):
     name: str
@@ -29,6 +32,7 @@ class Topology(TypedDict):
     pod_ips: list[str]
     services: dict[str, ServiceTopology]
     caller_admin: str
+    ingress_admin: str
     workload_api: str
     east: str
     west: str
@@ -36,16 +40,22 @@ class Topology(TypedDict):
 
 
 class Mesh:
+    """Clients enter at the sidecar of a pod in `east`."""
+
     def __init__(self, topology: Topology, parent: TextIO) -> None:
         self._topology = topology
         self._parent = parent
+        self._protocols: dict[str, str] = {}
         self.workload_api = Path(topology["workload_api"])
+        self._caller_admin = topology["caller_admin"]
+        self.entry_ip = topology["client_ip"]
 
     def publish(self, service: str, protocol: str, pods: list[int]) -> None:
         """Exports a service with these pods as its endpoints, and waits until the proxies have them."""
+        self._protocols[service] = protocol
         spec = self._topology["services"][service]
         manifests = "---\n".join(spec["manifests"] + [spec["pods"][pod]["slice"] for pod in pods])
-        _apply(spec["cluster"], service, manifests.replace("- name: http\n", f"- name: {protocol}\n"))
+        apply_manifests(spec["cluster"], service, manifests.replace("- name: http\n", f"- name: {protocol}\n"))
 
         def is_at_gateway() -> bool:
             backends = _port_entries(spec["gateway_admin"], "inbound", service, "places")
@@ -53,34 +63,35 @@ class Mesh:
             return has_sidecar.count(spec["has_sidecars"]) == len(pods)
 
         def is_at_caller() -> bool:
-            candidates = _port_entries(self._topology["caller_admin"], "outbound", service, "candidates")
+            candidates = _port_entries(self._caller_admin, "outbound", service, "candidates")
             return bool(candidates) == bool(pods)
 
         wait_until(f"the gateway has {len(pods)} endpoints of {service}", is_at_gateway)
         wait_until(f"the caller has the endpoints of {service}", is_at_caller)
 
+    def reset(self) -> None:
+        """Removes the policies, routes and endpoints of an earlier run."""
+        Path(self._topology["west"], "manifests/policy.yaml").unlink(missing_ok=True)
+        Path(self._topology["east"], "manifests/routes.yaml").unlink(missing_ok=True)
+        for service, protocol in list(self._protocols.items()):
+            self.publish(service, protocol, [])
+
     def apply_route(self, manifests: str) -> None:
         """Replaces the routes and policies of the caller's cluster. The scenario must wait for their effect."""
-        _apply(self._topology["east"], "routes", manifests)
+        apply_manifests(self._topology["east"], "routes", manifests)
 
     def apply_policy(self, *rules: object) -> None:
         """Replaces the AccessPolicy of all pods in `west`. The scenario must wait for its effect."""
-        policy = {
-            "apiVersion": "sealane.dev/v1alpha1",
-            "kind": "AccessPolicy",
-            "metadata": {"name": "cart", "namespace": "shop"},
-            "spec": {"rules": rules},
-        }
-        _apply(self._topology["west"], "policy", json.dumps(policy) + "\n")
+        apply_manifests(self._topology["west"], "policy", manifest(SEALANE_API, "AccessPolicy", "cart", {"rules": rules}))
 
     def mesh_servers(self) -> None:
         """Labels the namespace in `west`, so that calls inside that cluster use mTLS."""
         namespace = "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {sealane.dev/mesh: sidecar}}\n"
-        _apply(self._topology["west"], "shop.namespace", namespace)
+        apply_manifests(self._topology["west"], "shop.namespace", namespace)
 
     def metric(self, name: str, **labels: str) -> int:
-        """The sum of the samples with these labels at the caller's sidecar."""
-        lines = _get(self._topology["caller_admin"], "/metrics").splitlines()
+        """The sum of the samples with these labels at the proxy where clients enter."""
+        lines = _get(self._caller_admin, "/metrics").splitlines()
         samples = [line for line in lines if line.startswith((f"{name}{{", f"{name} "))]
         for key, value in labels.items():
             samples = [line for line in samples if f',{key}="{value}"' in line.replace("{", ",", 1)]
@@ -106,7 +117,11 @@ class Mesh:
             raise ChildProcessError(f"{' '.join(words)} failed")
 
 
-def _apply(cluster: str, name: str, manifests: str) -> None:
+def manifest(api_version: str, kind: str, name: str, spec: object) -> str:
+    return json.dumps({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "spec": spec}) + "\n"
+
+
+def apply_manifests(cluster: str, name: str, manifests: str) -> None:
     draft = Path(cluster, f"{name}.draft")
     draft.write_text(manifests)
     draft.rename(Path(cluster, "manifests", f"{name}.yaml"))

@@ -40,7 +40,6 @@ class Service:
     launch: Callable[[Pod], Process]
     readiness_probe: Callable[[Pod], object] | None
     mesh: Mesh | None
-    sidecar_address: str
     pre_stop: Callable[[], object] = field(default=lambda: time.sleep(PRE_STOP_DELAY))
     _turns: "itertools.count[int]" = field(default_factory=itertools.count)
 
@@ -52,7 +51,7 @@ class Service:
     def addresses(self) -> list[str]:
         """The ready addresses. If no pod is ready, the direct run gets addresses that refuse connections."""
         if self.mesh:
-            return [self.sidecar_address]
+            return [f"{self.mesh.entry_ip}:{self.port}"]
         return [pod.address for pod in self.pods if pod.is_ready] or [pod.address for pod in self.pods]
 
     def address(self) -> str:

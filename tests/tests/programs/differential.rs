@@ -1,10 +1,11 @@
-//! Starts a mesh for each scenario of the differential tests (docs/contributing/differential-tests.md).
+//! Starts a mesh and an ingress for each scenario of the differential tests (docs/contributing/differential-tests.md).
 //!
 //! The scenarios and their runner are scripts in `tests/differential`. The runner gets the topology as its argument. To restart
 //! processes of the mesh, it prints a command and waits for a line on its input.
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
+use sealane_demo::harness::ingress::{ADMIN_PORT, LocalIngress};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalLab, LocalPodSpec, manifests, wait};
 use sealane_lab::fixtures::http_mesh::{server_pod, start_clusters};
 use sealane_lab::{WAIT_TIMEOUT, alone, binary, skip};
@@ -14,7 +15,7 @@ use std::process::{Command, Stdio};
 
 /// The runner's exit code if the machine lacks a tool.
 const SKIPPED_EXIT_CODE: i32 = 77;
-/// The services that a scenario can deploy, each with its port in the pods and at the caller's sidecar.
+/// The services that a scenario can deploy, each with its port in the pods, at the caller's sidecar and at the ingress.
 const SERVICES: [(&str, u16); 4] =
     [("app", 18_001), ("other", 18_002), ("unmeshed", 18_003), ("remote", 18_004)];
 
@@ -50,7 +51,9 @@ async fn run_scenario(scenario: &str) -> Result<()> {
     let lab = LocalLab::new(binary::path()?, &std::env::temp_dir(), "info")?;
     let (federation, mut east, mut west) = start_clusters(&lab).await?;
     let mut north = LabCluster::enrol(&federation, &lab, LabClusterSpec::new("north", 5)).await?;
-    let topology = start_pods(&lab, &mut east, &mut west, &north).await?;
+    let mut topology = start_pods(&lab, &mut east, &mut west, &north).await?;
+    let mut ingress = LocalIngress::start(&east, lab.address(east.spec().block, 200), "app").await?;
+    topology["ingress_admin"] = json!(ingress.socket(ADMIN_PORT));
     let mut runner = Command::new("python3")
         .args(["-B", "differential/run.py", &format!("differential/scenarios/{scenario}")])
         .arg(sealane_tests::tools::cache()?.join("differential"))
@@ -64,6 +67,7 @@ async fn run_scenario(scenario: &str) -> Result<()> {
         match command?.split_whitespace().collect::<Vec<_>>().as_slice() {
             ["restart-sidecar", pod] => restart_sidecar(&mut west, pod).await?,
             ["restart-agent", options @ ..] => west.restart_agent_with(options).await?,
+            ["restart-ingress-agent", options @ ..] => east.restart_agent_with(options).await?,
             ["kill-agent"] => west.kill_agent(),
             ["restart-proxies"] => restart_proxies(&mut west).await?,
             unknown => bail!("the runner sent the unknown command {unknown:?}"),
@@ -80,6 +84,7 @@ async fn run_scenario(scenario: &str) -> Result<()> {
     }
     let exited = [east.exited_processes(), west.exited_processes(), north.exited_processes()].concat();
     ensure!(exited.is_empty(), "these processes exited: {exited:?}");
+    ensure!(ingress.proxy.as_mut().is_some_and(|proxy| proxy.exit_status().is_none()), "the ingress exited");
     Ok(())
 }
 

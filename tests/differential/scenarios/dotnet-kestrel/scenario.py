@@ -7,6 +7,6 @@ from harness import Lab, Results
 def run(lab: Lab) -> Results:
     program = probe.build_dotnet(lab)
     http1 = lab.deploy(lambda pod: [*program, "server", pod.address, "1.1"])
-    http2 = lab.deploy(lambda pod: [*program, "server", pod.address, "2"], "other")
+    http2 = lab.deploy(lambda pod: [*program, "server", pod.address, "2"], "other", protocol=lab.h2c)
     client = [*program, "client"]
     return {"http1": probe.check(lab, http1, client, "1.1"), "http2": probe.check(lab, http2, client, "2")}

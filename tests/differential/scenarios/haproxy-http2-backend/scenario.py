@@ -5,7 +5,7 @@ from harness import Lab, Results, count, is_listening, request, wait_until
 
 
 def run(lab: Lab) -> Results:
-    service = lab.deploy(lambda pod: node_http2.SERVER)
+    service = lab.deploy(lambda pod: node_http2.SERVER, protocol=lab.h2c)
     listen = f"{lab.client_ip}:18080"
     servers = "\n    ".join(f"server s{index} {address} proto h2" for index, address in enumerate(service.addresses()))
     lab.start(["haproxy", "-db", "-f", lab.render("haproxy.cfg", listen=listen, servers=servers)])

@@ -11,7 +11,8 @@ def deploy_nginx(lab: Lab, name: str, listen_options: str) -> Service:
     def config(address: str) -> Path:
         return lab.render("nginx.conf", listen=f"{address} {listen_options}", script=lab.source / "index.php")
 
-    return lab.deploy(lambda pod: ["nginx", "-e", "stderr", "-p", pod.directory, "-c", config(pod.address)], name)
+    protocol = lab.h2c if listen_options == "http2" else "http"
+    return lab.deploy(lambda pod: ["nginx", "-e", "stderr", "-p", pod.directory, "-c", config(pod.address)], name, protocol=protocol)
 
 
 def run(lab: Lab) -> Results:

@@ -7,7 +7,7 @@ FORMS = {"host": ["host"], "authority": [":authority"], "both": [":authority", "
 
 
 def run(lab: Lab) -> Results:
-    service = lab.deploy(lambda pod: node_http2.SERVER)
+    service = lab.deploy(lambda pod: node_http2.SERVER, protocol=lab.h2c)
     requests = [
         {"headers": {":method": "POST"} | dict.fromkeys(names, "shop.test"), "body": form} for form, names in FORMS.items()
     ]

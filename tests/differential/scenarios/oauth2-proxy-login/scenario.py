@@ -41,7 +41,8 @@ def run(lab: Lab) -> Results:
         "--upstream=static://200", "--set-xauthrequest", "--skip-provider-button",
     ]  # fmt: skip
     proxy = lab.deploy(lambda pod: [*command, f"--http-address={pod.address}"], "other", pods=2)
-    authorizer = {"service": "other", "port": 80, "protocol": "HTTP", "timeout": "10s"}
+    kind = "ServiceImport" if lab.is_ingress_run else "Service"
+    authorizer = {"kind": kind, "service": "other", "port": 80, "protocol": "HTTP", "timeout": "10s"}
     headers = {"requestHeaders": ["cookie"], "responseHeaders": [EMAIL, GROUPS]}
     lab.mesh.apply_policy(app.rule(authorizer=authorizer | headers), {"ports": [proxy.port]})
     app.wait_for(302)

@@ -8,7 +8,7 @@ from rollout import restart_under_load
 
 def run(lab: Lab) -> Results:
     return restart_under_load(
-        lab.deploy(lambda pod: node_http2.SERVER),
+        lab.deploy(lambda pod: node_http2.SERVER, protocol=lab.h2c),
         lambda address: httpx.Client(base_url=f"http://{address}", http1=False, http2=True, timeout=WAIT_TIMEOUT),
         lambda client: client.post("/", content=b"order").raise_for_status().headers["x-pod"],
     )

@@ -7,7 +7,7 @@ from harness import Lab, Results, count
 
 def run(lab: Lab) -> Results:
     # With one pod, the uploads of a client compete for one connection window in the mesh too.
-    service = tomcat.deploy(lab, pods=1)
+    service = tomcat.deploy(lab, pods=1, protocol=lab.h2c)
 
     def upload(streams: int, size: int) -> dict[str, int]:
         requests = [{"headers": {":method": "POST", ":path": "/read-late"}, "size": size}] * streams

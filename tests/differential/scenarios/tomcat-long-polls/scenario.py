@@ -10,7 +10,7 @@ POLLS = 75
 
 
 def run(lab: Lab) -> Results:
-    service = tomcat.deploy(lab)
+    service = tomcat.deploy(lab, protocol=lab.h2c)
     executor = ThreadPoolExecutor(2)
     polls = executor.submit(node_http2.send, lab, [service.address() for _ in range(POLLS)], [{"headers": {":path": "/poll"}}])
     eventually(lambda: sum(service.count_in_logs("poll started")) == POLLS, 30)
