@@ -18,9 +18,10 @@ const LOG_ENV_VAR: &str = "SEALANE_LOG";
 /// The default log filter.
 const DEFAULT_FILTER: &str = "info";
 
-/// Log targets that are turned off. `kube_client`: its callers report its errors themselves, once. `h2::proto::ping_pong`: a
-/// peer could flood the log with unsolicited HTTP/2 PING acknowledgements.
-const MUTED_TARGETS: &str = "kube_client=off,h2::proto::ping_pong=off";
+/// Log targets that are turned off. `kube_client`: its callers report its errors themselves, once. The others warn of
+/// a peer's protocol errors, such as rapid resets or an invalid server name, so any peer could flood the log.
+const MUTED_TARGETS: &str = "kube_client=off,h2::proto::ping_pong=off,h2::proto::streams=off,\
+                             rustls::check=off,rustls::common_state=off,rustls::msgs=off";
 
 /// Command-line options for logging.
 #[derive(Debug, Clone, Args)]
