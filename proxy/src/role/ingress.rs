@@ -28,6 +28,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+/// `TCP_NOTSENT_LOWAT`. Without it, the kernel queues megabytes for each client that does not read, and charges them to the pod.
+const NOTSENT_LOWAT_BYTES: u32 = 64 * 1024;
+
 /// Serves all ports of a Gateway, which share their limits.
 pub(crate) struct IngressServer {
     context: Arc<ProxyContext>,
@@ -121,6 +124,8 @@ impl IngressServer {
         // Every refusal is a reset. Only a TLS alert or a clean end closes gracefully.
         reset_on_drop(&stream);
         let permit = self.admit(peer.ip(), protocol)?;
+        // Ignore a failure: the socket then only buffers more.
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(NOTSENT_LOWAT_BYTES);
         let _active = self.context.metrics.ingress.connection(port);
         // Box the future, so that an open connection does not keep the memory of its handshake.
         let opening = Box::pin(until(self.open(stream, peer, port, protocol), permit.evicted()));
