@@ -13,7 +13,7 @@ const EDGE_BUCKETS: usize = 16 * 1024;
 #[derive(Debug)]
 pub struct RequestLimiter {
     limit: SharedLimit,
-    has_fair_share: bool,
+    is_edge: bool,
     total: AtomicUsize,
     by_peer: Box<[AtomicUsize]>,
 }
@@ -35,15 +35,12 @@ impl RequestLimiter {
     /// A limiter for public clients, which get their [fair share](SharedLimit::fair_share).
     #[must_use]
     pub fn for_edge(total: usize, per_peer: usize) -> Self {
-        RequestLimiter {
-            has_fair_share: true,
-            ..Self::with_buckets(SharedLimit { total, per_peer }, EDGE_BUCKETS)
-        }
+        RequestLimiter { is_edge: true, ..Self::with_buckets(SharedLimit { total, per_peer }, EDGE_BUCKETS) }
     }
 
     fn with_buckets(limit: SharedLimit, buckets: usize) -> Self {
         let by_peer = (0..buckets).map(|_| AtomicUsize::new(0)).collect();
-        RequestLimiter { limit, has_fair_share: false, total: AtomicUsize::new(0), by_peer }
+        RequestLimiter { limit, is_edge: false, total: AtomicUsize::new(0), by_peer }
     }
 
     /// Admits a request of `peer`.
@@ -51,29 +48,40 @@ impl RequestLimiter {
     /// # Errors
     /// Fails if the peer, or all peers together, are at their limit.
     pub fn try_acquire(&self, peer: PeerBucket) -> Result<RequestPermit<'_>, ProxyError> {
-        let try_increment = |count: &AtomicUsize, limit: usize, scope: &str| {
+        let try_increment = |count: &AtomicUsize, limit: usize| {
             let increment = |count: usize| (count < limit).then_some(count + 1);
-            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).map_err(|count| {
-                let details = format!("the called proxy has {count} requests in flight from {scope}");
-                ProxyError::new(ProxyErrorKind::ConnectionLimit, &details)
-            })
+            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
         };
-        let share = if self.has_fair_share {
+        let share = if self.is_edge {
             self.limit.fair_share(self.total.load(Ordering::Relaxed))
         } else {
             self.limit.per_peer
         };
-        try_increment(self.peer_count(peer), share, "this caller")?;
-        if let Err(error) = try_increment(&self.total, self.limit.total, "all callers") {
+        try_increment(self.peer_count(peer), share).map_err(|count| self.peer_error(count))?;
+        if let Err(count) = try_increment(&self.total, self.limit.total) {
             self.peer_count(peer).fetch_sub(1, Ordering::Relaxed);
-            return Err(error);
+            return Err(overloaded(count, "all callers"));
         }
         Ok(RequestPermit { limiter: self, peer })
+    }
+
+    /// A public client at its own limit gets 429, because anyone can cause that, and it is no fault of the Gateway.
+    fn peer_error(&self, count: usize) -> ProxyError {
+        if self.is_edge && count >= self.limit.per_peer {
+            let details = format!("the client has {count} requests in flight (maxConnectionsPerSource)");
+            return ProxyError::new(ProxyErrorKind::RateLimited, &details);
+        }
+        overloaded(count, "this caller")
     }
 
     fn peer_count(&self, peer: PeerBucket) -> &AtomicUsize {
         &self.by_peer[usize::from(peer.0) & (self.by_peer.len() - 1)]
     }
+}
+
+fn overloaded(count: usize, scope: &str) -> ProxyError {
+    let details = format!("the called proxy has {count} requests in flight from {scope}");
+    ProxyError::new(ProxyErrorKind::ConnectionLimit, &details)
 }
 
 impl Drop for RequestPermit<'_> {

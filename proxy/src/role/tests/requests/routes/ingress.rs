@@ -205,7 +205,9 @@ async fn a_change_of_client_validation_ends_the_connections_of_its_listener() {
 
 #[tokio::test]
 async fn requests_in_flight_are_limited_for_each_client_and_in_total() {
-    for (total, per_source, second_peer) in [(9, 1, "192.0.2.1:2000"), (1, 9, "192.0.2.2:1000")] {
+    for (total, per_source, second_peer, status) in
+        [(9, 1, "192.0.2.1:2000", "429"), (1, 9, "192.0.2.2:1000", "503")]
+    {
         let mut app = RawApp::start().await;
         let mut mesh = ingress_to(&[app.address], TO_CART).await;
         mesh.set_gateway(edited_gateway(|config| {
@@ -221,7 +223,7 @@ async fn requests_in_flight_are_limited_for_each_client_and_in_total() {
         for _ in 0..2 {
             client.send(&request).await;
             let mut server = app.expect(&forwarded).await;
-            assert_eq!(mesh.connect().await.call(&request).await, "503");
+            assert_eq!(mesh.connect().await.call(&request).await, status);
             server.send(OK).await;
             client.expect(OK).await;
             app.release(server);
