@@ -2,6 +2,7 @@
 //!
 //! Invariant: nothing that an untrusted peer wrote is believed.
 
+use sealane_route::filter::DialledOrigin;
 use sealane_route::matches::RouteRequest;
 use std::net::{IpAddr, SocketAddr};
 
@@ -75,6 +76,17 @@ impl ClientOrigin {
             client.is_https = last.trim_ascii().eq_ignore_ascii_case(b"https");
         }
         Some(client)
+    }
+
+    /// What the client connected to. If a trusted `peer` changed the scheme, the listener's port is not the client's either.
+    #[must_use]
+    pub fn dialled(&self, peer: &Self, listener_port: u16) -> DialledOrigin {
+        let port = match (self.is_https, peer.is_https) {
+            (true, false) => 443,
+            (false, true) => 80,
+            _ => listener_port,
+        };
+        DialledOrigin { scheme: self.scheme(), port }
     }
 
     /// The value of [`FORWARDED_PROTO`].

@@ -18,7 +18,6 @@ use sealane_http::{
 use sealane_ingress::forwarded::ClientOrigin;
 use sealane_ingress::request::{InvalidRequest, NormalizedRequest};
 use sealane_ingress::router::{Decision, RequestAddress};
-use sealane_route::filter::DialledOrigin;
 use sealane_route::matches::RouteRequest;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -110,7 +109,7 @@ impl<'a> IngressFilter<'a> {
             .map(|ingress| ingress.router.decide(to, request))
         {
             Some(Decision::Rule { table, matched, .. }) => {
-                let dialled = DialledOrigin { scheme: peer.scheme(), port: client.port };
+                let dialled = request.origin.dialled(peer, client.port);
                 return Ok(GatewayRule { snapshot, table, matched, dialled, client: request.origin.address });
             }
             Some(Decision::Misdirected(owner)) => (

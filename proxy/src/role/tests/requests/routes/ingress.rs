@@ -1,6 +1,7 @@
 //! The requests of an ingress, and their harness. The mesh's calling proxy serves a Gateway.
 
 mod backend_tls;
+mod trusted_proxies;
 
 use super::*;
 use crate::config::items::ingress::IngressItems;
