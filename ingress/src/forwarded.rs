@@ -10,20 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 pub const FORWARDED_FOR: &str = "x-forwarded-for";
 /// The client's scheme.
 pub const FORWARDED_PROTO: &str = "x-forwarded-proto";
-/// The other headers in which proxies describe a client. They pass only from a trusted proxy.
-pub const TRUSTED_PROXY_HEADERS: [&str; 11] = [
-    "forwarded",
-    "x-forwarded-client-cert",
-    "x-forwarded-host",
-    "x-forwarded-method",
-    "x-forwarded-port",
-    "x-forwarded-prefix",
-    "x-forwarded-scheme",
-    "x-forwarded-server",
-    "x-forwarded-ssl",
-    "x-forwarded-uri",
-    "x-real-ip",
-];
+/// The headers in which proxies describe a client. They pass only from a trusted proxy. `*` stands for any suffix.
+pub const TRUSTED_PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-*", "x-real-ip"];
 /// The maximum number of entries of `X-Forwarded-For` that are read.
 const MAX_HOPS: usize = 16;
 

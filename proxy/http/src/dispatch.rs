@@ -33,7 +33,7 @@ pub trait Dispatch: Send {
     }
 
     /// The headers that only filters may set. What the client sent under these names is removed before the plan's edits, in the same
-    /// way as for the identity header. Called after the filters.
+    /// way as for the identity header. A name that ends in `-*` is a prefix. Called after the filters.
     fn protected_headers(&self) -> &[HeaderName] {
         &[]
     }

@@ -1,6 +1,6 @@
 //! The header that tells an application who calls it. Only the proxy may write it.
 
-use crate::codec::is_same_name;
+use crate::codec::matches_name;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// A request header that the proxy owns. Headers and trailers that a client sends under its name are removed, in any case
@@ -36,7 +36,7 @@ impl IdentityHeader {
 pub(crate) fn remove_forged(headers: &mut HeaderMap, names: &[HeaderName]) {
     for owned in names {
         let forged: Vec<_> =
-            headers.keys().filter(|name| is_same_name(name.as_ref(), owned.as_ref())).cloned().collect();
+            headers.keys().filter(|name| matches_name(name.as_ref(), owned.as_ref())).cloned().collect();
         for name in forged {
             headers.remove(name);
         }

@@ -12,6 +12,15 @@ pub fn is_same_name(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
 }
 
+/// Like [`is_same_name`], but a `pattern` that ends in `-*` matches every name with that prefix.
+pub fn matches_name(name: &[u8], pattern: &[u8]) -> bool {
+    if !pattern.ends_with(b"-*") {
+        return is_same_name(name, pattern);
+    }
+    let prefix = &pattern[..pattern.len() - 1];
+    name.get(..prefix.len()).is_some_and(|start| is_same_name(start, prefix))
+}
+
 /// Replaces the header `name` in the head at the start of `buffer`, and updates the head's length. Also removes the name from
 /// Connection, which would make a later hop drop the header, and removes offers of upgrades that carry requests.
 pub(crate) fn replace_header(
@@ -74,7 +83,7 @@ impl<'a> Removal<'a> {
     }
 
     fn removes_header(&self, name: &[u8]) -> bool {
-        self.names.iter().any(|owned| is_same_name(name, owned.as_ref()))
+        self.names.iter().any(|owned| matches_name(name, owned.as_ref()))
             || self.removes_some_upgrade && name.eq_ignore_ascii_case(HTTP2_SETTINGS)
             || self.removes_all_upgrades && name.eq_ignore_ascii_case(b"upgrade")
     }
@@ -129,11 +138,11 @@ impl TrailerFilter {
         while read < buffer.len() && !body.is_done() {
             let rest = &buffer[read..];
             if body.is_at_trailer_start() {
-                let is_owned = |name| self.names.iter().any(|owned| is_same_name(name, owned.as_ref()));
+                let is_owned = |name| self.names.iter().any(|owned| matches_name(name, owned.as_ref()));
                 self.is_removing =
                     match rest.iter().take(longest + 1).position(|byte| matches!(byte, b':' | b'\n')) {
                         Some(end) => rest[end] == b':' && is_owned(&rest[..end]),
-                        None if rest.len() > longest => false,
+                        None if rest.len() > longest => is_owned(&rest[..=longest]),
                         None => break,
                     };
             }

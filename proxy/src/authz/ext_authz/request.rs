@@ -7,8 +7,9 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_core::time::Millis;
 use sealane_http::RequestFields;
-use sealane_http::codec::is_same_name;
+use sealane_http::codec::{is_same_name, matches_name};
 use sealane_http::subrequest::Subrequest;
+use sealane_ingress::forwarded::TRUSTED_PROXY_HEADERS;
 use sealane_route::access::{Authorizer, AuthorizerProtocol, RequestPath};
 use std::net::SocketAddr;
 
@@ -186,10 +187,7 @@ impl CheckPeer<'_> {
 }
 
 fn is_forwarding_header(name: &[u8]) -> bool {
-    const PREFIX: &[u8] = b"x-forwarded-";
-    name.get(..PREFIX.len()).is_some_and(|start| is_same_name(start, PREFIX))
-        || is_same_name(name, b"forwarded")
-        || is_same_name(name, b"x-real-ip")
+    TRUSTED_PROXY_HEADERS.iter().any(|pattern| matches_name(name, pattern.as_bytes()))
 }
 
 fn lowercase(name: &[u8]) -> impl Iterator<Item = u8> {

@@ -3,7 +3,7 @@
 use crate::authz::ext_authz::request::DEPTH_HEADER;
 use http::HeaderName;
 use sealane_core::labels::IDENTITY_HEADER;
-use sealane_http::codec::is_same_name;
+use sealane_http::codec::matches_name;
 use sealane_http::{HeaderEdit, RequestFields, RequestPlan};
 use sealane_ingress::forwarded::{ClientOrigin, FORWARDED_FOR, FORWARDED_PROTO, TRUSTED_PROXY_HEADERS};
 use sealane_ingress::request::NormalizedRequest;
@@ -32,7 +32,7 @@ pub(super) struct SanitizedRequest<'a, R> {
 
 impl<R: RouteRequest> SanitizedRequest<'_, R> {
     fn is_protected(&self, name: &[u8]) -> bool {
-        self.protected.iter().any(|protected| is_same_name(name, protected.as_ref()))
+        self.protected.iter().any(|protected| matches_name(name, protected.as_ref()))
     }
 
     fn added_headers(&self) -> [(&'static str, &[u8]); 2] {

@@ -17,3 +17,19 @@ async fn a_redirect_keeps_the_scheme_that_a_trusted_proxy_names() {
         assert!(head.contains(&format!("|Location: {expected}|")), "{head}");
     }
 }
+
+#[tokio::test]
+async fn no_x_forwarded_header_or_trailer_of_a_client_passes() {
+    let mut app = RawApp::start().await;
+    let mesh = ingress_to(&[app.address], TO_CART).await;
+    let start = "POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|X-Forwardedness: 1|";
+    let forged = "X-Forwarded-User: admin|x_forwarded_preferred_username: admin|";
+    let _client = mesh.send(&format!("{start}{forged}|0|{forged}X-Sum: 1||")).await;
+    let _server = app.expect(&format!("{start}{FORWARDED}0|X-Sum: 1||")).await;
+
+    let (client, mut request) = (mesh.connect_h2().await, h2_request(Method::GET, "/a"));
+    request.headers_mut().insert("x-forwarded-email", "admin".parse().unwrap());
+    let _stream = client.open(request, true).await;
+    let head = app.expect("GET /a HTTP/1.1|").await.read_head().await.unwrap();
+    assert!(head.contains("x-forwarded-for") && !head.contains("admin"), "{head}");
+}
