@@ -208,9 +208,11 @@ impl RequestSinks {
 
     /// Whether a called proxy looks for requests in a new connection.
     pub(crate) fn observes_requests(&self) -> bool {
-        self.counts_requests()
-            || self.is_logging.load(Ordering::Relaxed)
-            || self.is_tracing.load(Ordering::Relaxed)
+        self.counts_requests() || self.is_logging.load(Ordering::Relaxed) || self.is_tracing()
+    }
+
+    pub(crate) fn is_tracing(&self) -> bool {
+        self.is_tracing.load(Ordering::Relaxed)
     }
 
     /// Whether a tap or the access log is on.
@@ -224,7 +226,7 @@ impl RequestSinks {
         side: ConnectionSide,
         request: &impl RouteRequest,
     ) -> Option<Box<RequestDetail>> {
-        let span = self.is_tracing.load(Ordering::Relaxed).then(|| match side {
+        let span = self.is_tracing().then(|| match side {
             ConnectionSide::Calling => {
                 SpanContext::outbound(request, || is_drawn(self.trace_per_million.load(Ordering::Relaxed)))
             }

@@ -4,7 +4,7 @@
 //! Invariant: the access check and the rule come from one snapshot. After a wait, the same rule is found again.
 
 use super::ConnectionState;
-use super::headers::{SanitizedRequest, protected_headers};
+use super::headers::{SanitizedRequest, StrippedRequest, protected_headers};
 use crate::config::snapshot::ConfigSnapshot;
 use crate::ingress::access::{AccessCheck, AccessInput};
 use crate::outbound::endpoint_watch;
@@ -202,18 +202,20 @@ impl<'d> RequestFilter<OutboundDispatch<'d>> for IngressFilter<'_> {
         let forwarded = connection.peer.forwarded_client(context.request, trusts);
         let origin = forwarded.as_ref().unwrap_or(&connection.peer);
         context.dispatch.set_client_address(origin.address);
+        let protected = protected_headers(forwarded.is_some(), &connection.context.metrics.sinks);
         match normalize(context.request, context.head) {
             Ok(normalized) => {
-                self.begin_detail(context.dispatch, &normalized, origin, normalized.host());
+                let stripped = StrippedRequest { request: &normalized, protected };
+                self.begin_detail(context.dispatch, &stripped, origin, normalized.host());
                 if let Err(error) = self.admit(&snapshot, origin.address) {
                     return Poll::Ready(FilterAction::reject(error));
                 }
-                let protected = protected_headers(forwarded.is_some());
                 let request = SanitizedRequest { normalized, head: context.head, origin, protected };
                 self.poll_sanitized(&snapshot, &request, context.plan, context.dispatch, cx)
             }
             Err(invalid) => {
-                self.begin_detail(context.dispatch, context.request, origin, "");
+                let stripped = StrippedRequest { request: context.request, protected };
+                self.begin_detail(context.dispatch, &stripped, origin, "");
                 let error = ProxyError::new(ProxyErrorKind::BadRequest, &invalid.to_string());
                 Poll::Ready(FilterAction::reject(error.for_request(context.request)))
             }

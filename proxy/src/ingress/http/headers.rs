@@ -1,6 +1,7 @@
 //! The request headers that a client cannot set. Routes, authorizers and backends all see the ingress's values instead.
 
 use crate::authz::ext_authz::request::DEPTH_HEADER;
+use crate::telemetry::sinks::RequestSinks;
 use http::HeaderName;
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::codec::matches_name;
@@ -14,12 +15,46 @@ use std::sync::LazyLock;
 /// These are removed from the requests of trusted proxies too.
 const OWNED_HEADERS: [&str; 4] = [IDENTITY_HEADER, DEPTH_HEADER, FORWARDED_FOR, FORWARDED_PROTO];
 
+/// With these, a client could make every proxy and application on the request's path record spans.
+const TRACE_HEADERS: [&str; 4] = ["traceparent", "tracestate", "b3", "x-b3-*"];
+
 /// The headers that are removed from what a peer sent.
-pub(super) fn protected_headers(is_trusted_proxy: bool) -> &'static [HeaderName] {
+pub(super) fn protected_headers(is_trusted_proxy: bool, sinks: &RequestSinks) -> &'static [HeaderName] {
     static ALL: LazyLock<Vec<HeaderName>> = LazyLock::new(|| {
-        OWNED_HEADERS.into_iter().chain(TRUSTED_PROXY_HEADERS).map(HeaderName::from_static).collect()
+        OWNED_HEADERS
+            .into_iter()
+            .chain(TRUSTED_PROXY_HEADERS)
+            .chain(TRACE_HEADERS)
+            .map(HeaderName::from_static)
+            .collect()
     });
-    if is_trusted_proxy { &ALL[..OWNED_HEADERS.len()] } else { &ALL[..] }
+    match (is_trusted_proxy, sinks.is_tracing()) {
+        (true, _) => &ALL[..OWNED_HEADERS.len()],
+        (false, false) => &ALL[..ALL.len() - TRACE_HEADERS.len()],
+        (false, true) => &ALL[..],
+    }
+}
+
+/// A request without its protected headers. Unlike a [`SanitizedRequest`], it may be invalid.
+pub(super) struct StrippedRequest<'a, R> {
+    pub(super) request: &'a R,
+    pub(super) protected: &'static [HeaderName],
+}
+
+impl<R: RouteRequest> RouteRequest for StrippedRequest<'_, R> {
+    fn method(&self) -> &[u8] {
+        self.request.method()
+    }
+
+    fn target(&self) -> &[u8] {
+        self.request.target()
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        let is_protected =
+            self.protected.iter().any(|pattern| matches_name(name.as_bytes(), pattern.as_ref()));
+        if is_protected { None } else { self.request.header(name) }
+    }
 }
 
 /// A request as a backend would get it from a rule without filters.

@@ -33,3 +33,34 @@ async fn no_x_forwarded_header_or_trailer_of_a_client_passes() {
     let head = app.expect("GET /a HTTP/1.1|").await.read_head().await.unwrap();
     assert!(head.contains("x-forwarded-for") && !head.contains("admin"), "{head}");
 }
+
+#[tokio::test]
+async fn a_client_cannot_force_a_trace() {
+    const TRACE: &str = "0123456789abcdef0123456789abcdef";
+    let request = get(&format!("a|traceparent: 00-{TRACE}-00000000000000ff-01|X-B3-Sampled: 1"), "/");
+    let collector = format!("http://{}", closed_address());
+    for (peer, endpoint, trace_per_million, expected) in [
+        (CLIENT, collector.as_str(), 0, [false; 3]),
+        (CLIENT, collector.as_str(), 1_000_000, [true, false, false]),
+        (LOAD_BALANCER, collector.as_str(), 0, [true; 3]),
+        (CLIENT, "", 0, [true; 3]),
+    ] {
+        let mut app = RawApp::start().await;
+        let mut mesh = ingress_to(&[app.address], TO_CART).await;
+        let telemetry = Some(wire::Telemetry {
+            otlp_endpoint: endpoint.to_owned(),
+            trace_per_million,
+            ..Default::default()
+        });
+        mesh.chain
+            .client
+            .context
+            .metrics
+            .sinks
+            .configure(&wire::ProxyWelcome { telemetry, ..Default::default() });
+        mesh.enter_as(peer, None).await;
+        let _client = mesh.send(&request).await;
+        let head = app.expect("GET / HTTP/1.1|").await.read_head().await.unwrap();
+        assert_eq!(["traceparent", TRACE, "X-B3"].map(|text| head.contains(text)), expected, "{peer} {head}");
+    }
+}
