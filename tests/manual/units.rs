@@ -37,3 +37,13 @@ fn every_role_has_its_own_user() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn the_proxy_unit_keeps_the_key_directory_of_the_ingress_guide() -> Result<()> {
+    let unit = "systemd/sealane-proxy@.service";
+    let directory = setting(unit, "RuntimeDirectory=")?.replace("%i", "ingress");
+    let guide = std::fs::read_to_string(root().join("docs/guides/ingress.md"))?;
+    assert!(guide.contains(&format!("--key-dir /run/{directory}")), "{directory}");
+    assert_eq!(setting(unit, "RuntimeDirectoryPreserve=")?, "restart");
+    Ok(())
+}
