@@ -7,6 +7,7 @@
 pub mod config;
 pub mod forwarded;
 pub mod path;
+mod reachable_rules;
 pub mod request;
 pub mod router;
 pub mod settings;

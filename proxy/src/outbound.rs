@@ -24,6 +24,7 @@ pub(crate) mod listeners;
 mod lookup;
 mod migration;
 mod passthrough;
+pub(crate) mod probe;
 pub(crate) mod syn_check;
 pub(crate) mod test_call;
 mod test_observer;

@@ -1,13 +1,15 @@
 //! Whether an ingress can serve, for the health checks of load balancers. Pure.
 
 use crate::balance::EjectionState;
-use crate::config::snapshot::ConfigSnapshot;
-use sealane_ingress::config::Listener;
+use crate::config::snapshot::{ConfigSnapshot, UpstreamChoice};
+use sealane_ingress::config::{Listener, ListenerProtocol};
 use sealane_ingress::hostname::HostPattern;
-use sealane_route::table::Backend;
+use sealane_route::table::{Backend, Rule};
+use std::collections::HashMap;
+use std::sync::Arc;
 
 /// Why `/healthz` fails. Anyone may ask, so the texts name nothing of the configuration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Unhealthy {
     #[error("the proxy is starting or stopping, or has no valid identity")]
     NotReady,
@@ -16,7 +18,10 @@ pub(crate) enum Unhealthy {
     #[error("no usable listener has a route")]
     NoRoute,
     #[error("no route of this host name has a backend with a healthy endpoint")]
-    NoEndpoint,
+    NoEndpoint {
+        /// The endpoints that may have recovered.
+        half_open: Vec<Arc<UpstreamChoice>>,
+    },
 }
 
 /// Checks that a listener is usable and has a route. With a host name, all its listeners must be usable, and a route must lead to an endpoint.
@@ -39,19 +44,37 @@ pub(crate) fn check(
         return has_route.then_some(()).ok_or(Unhealthy::NoRoute);
     };
     let owners = ingress.ports.keys().filter_map(|port| ingress.router.listener(*port, host));
-    let owners: Vec<_> = owners.collect();
+    // A TCP listener matches every name, so it counts only for a name that no other listener has.
+    let (tcp, named): (Vec<_>, Vec<_>) =
+        owners.partition(|routes| routes.listener.protocol == ListenerProtocol::Tcp);
+    let owners = if named.is_empty() { tcp } else { named };
     // A working plaintext listener must not hide a missing certificate.
     if owners.is_empty() || !owners.iter().all(|routes| is_usable(&routes.listener)) {
         return Err(Unhealthy::NoListener);
     }
-    let rules = owners.iter().flat_map(|routes| routes.tables(host)).flat_map(|table| &table.routes().rules);
-    let mut backends = rules.flat_map(|rule| &rule.backends).filter(|to| to.weight > 0);
-    backends.any(|to| has_endpoint(snapshot, &to.backend, now)).then_some(()).ok_or(Unhealthy::NoEndpoint)
+    let rules = Vec::from_iter(owners.iter().flat_map(|routes| routes.reachable_rules(host)));
+    if only_redirects(&rules, host) { Ok(()) } else { check_endpoints(snapshot, &rules, now) }
 }
 
-fn has_endpoint(snapshot: &ConfigSnapshot, backend: &Backend, now: u64) -> bool {
-    snapshot.resolve_backend(None, backend).is_ok_and(|to| {
-        let mut dialable = to.port.choices.iter().filter(|choice| choice.share > 0 && choice.dial.is_ok());
-        dialable.any(|choice| choice.health.state(now) != EjectionState::Ejected)
-    })
+/// A redirect within the host name, such as to HTTPS, is not enough: it needs another rule to serve its target.
+fn only_redirects(rules: &[&Rule<Backend>], host: &str) -> bool {
+    let mut targets = rules.iter().filter_map(|rule| rule.filters.redirect.as_ref()?.hostname.as_deref());
+    rules.iter().all(|rule| rule.backends.is_empty()) && targets.any(|target| target != host)
+}
+
+fn check_endpoints(snapshot: &ConfigSnapshot, rules: &[&Rule<Backend>], now: u64) -> Result<(), Unhealthy> {
+    let backends = rules.iter().flat_map(|rule| &rule.backends).filter(|to| to.weight > 0);
+    let resolved = backends.filter_map(|to| snapshot.resolve_backend(None, &to.backend).ok());
+    // Many rules may name one port.
+    let ports: HashMap<_, _> = resolved.map(|to| (Arc::as_ptr(&to.port), to.port)).collect();
+    let choices = ports.values().flat_map(|port| port.choices.iter());
+    let mut half_open = Vec::new();
+    for choice in choices.filter(|choice| choice.share > 0 && choice.dial.is_ok()) {
+        match choice.health.state(now) {
+            EjectionState::Healthy => return Ok(()),
+            EjectionState::HalfOpen => half_open.push(Arc::clone(choice)),
+            EjectionState::Ejected => {}
+        }
+    }
+    Err(Unhealthy::NoEndpoint { half_open })
 }

@@ -7,9 +7,10 @@ mod gateway_routes;
 
 use super::call::OutboundCall;
 use super::failure::describe_dial_error;
+use super::probe;
 use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
+use crate::balance::EjectionState;
 use crate::balance::picker::{CandidateState, PickSeed, pick, pick_pod};
-use crate::balance::{EjectionState, reprobe};
 use crate::config::snapshot::{DialConfig, UpstreamChoice, UpstreamRoute};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::PeerStream;
@@ -336,23 +337,10 @@ impl<'a> ConnectAttempts<'a> {
 
     /// Ejects the candidate of a failed attempt. If the attempt was slow, only a background probe tries the candidate again.
     fn eject(&self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, why: &str) {
-        let DialCandidate { choice, dial, .. } = attempt.key.0;
+        let DialCandidate { choice, .. } = attempt.key.0;
         eject(context, choice, attempt.started_ms, why);
-        if !attempt.is_slow() {
-            return;
-        }
-        if let Some(mtls) = &dial.mtls {
-            let (address, addresses) = (dial.address.clone(), Arc::clone(&dial.pool.addresses));
-            upstream::dialer(context, self.call, mtls).reprobe(
-                &choice.health,
-                CALLER_HEDGE_DELAY,
-                address,
-                addresses,
-            );
-        } else if let UpstreamRoute::Plaintext(address) | UpstreamRoute::ClusterIp(address) = choice.via {
-            let mark = context.mark;
-            let probe = move || async move { tls::client::connect_to_proxy(address, mark).await.is_ok() };
-            reprobe::spawn(&choice.health, CALLER_HEDGE_DELAY, probe);
+        if attempt.is_slow() {
+            probe::start(context, self.call, choice);
         }
     }
 

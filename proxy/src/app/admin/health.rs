@@ -2,6 +2,7 @@
 
 use super::{ProxyAdminState, ProxyHeader, serve_routes, text};
 use crate::ingress::health::{self, Unhealthy};
+use crate::outbound::probe;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode, Uri};
 use http_body_util::Full;
@@ -34,5 +35,10 @@ fn answer(state: &ProxyAdminState, method: &Method, uri: &Uri) -> Response<Full<
 fn check(state: &ProxyAdminState, host: Option<&HostPattern>) -> Result<(), Unhealthy> {
     let context = state.context.get().filter(|_| state.ready().is_ok()).ok_or(Unhealthy::NotReady)?;
     let unbound_ports = context.current.bind_status.borrow().unbound.clone();
-    health::check(&context.current.load(), &unbound_ports, host, now_ms())
+    let mut result = health::check(&context.current.load(), &unbound_ports, host, now_ms());
+    // A withdrawn Gateway gets no request that could show a recovery.
+    if let Err(Unhealthy::NoEndpoint { half_open }) = &mut result {
+        probe::start_sample(context, half_open);
+    }
+    result
 }

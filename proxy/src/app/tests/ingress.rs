@@ -1,6 +1,7 @@
 //! Tests of the listeners of an ingress.
 
 mod fixture;
+mod host_health;
 
 use super::*;
 use crate::config::items::ConfigDelta;
