@@ -3,6 +3,7 @@
 mod access;
 mod listeners;
 mod pipeline;
+mod telemetry;
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::http::{self, Greeting, KeepAliveConnection};
@@ -62,7 +63,10 @@ async fn commands_see_the_gateway(
 fn a_gateway_follows_its_routes_and_certificates() {
     in_lab(async |lab| {
         let federation = LocalFederation::of(lab, 1).await?;
-        let enrol = |name, block| LabCluster::enrol(&federation, lab, LabClusterSpec::new(name, block));
+        let (receiver, options) = telemetry::start_receiver(lab).await?;
+        let spec =
+            |name, block| LabClusterSpec { agent: options.clone(), ..LabClusterSpec::new(name, block) };
+        let enrol = |name, block| LabCluster::enrol(&federation, lab, spec(name, block));
         let (mut east, mut west) = tokio::try_join!(enrol("east", 1), enrol("west", 3))?;
         let client = LocalPodSpec::client("client", "client", lab.address(8, 100), 15_008);
         let client = client.meshed().calling("cart", 80, 18_001);
@@ -87,6 +91,8 @@ fn a_gateway_follows_its_routes_and_certificates() {
         ensure!(responder(&mut open).await? == "west/cart-v2", "the open connection still works");
 
         commands_see_the_gateway(&federation, &gateway, &lab.path().join("ca.crt")).await?;
+        telemetry::check_log_and_trace(&gateway, &receiver).await?;
+        telemetry::check_stat_and_graph(lab, &federation).await?;
         east.apply(ingress::SECRET_MANIFEST, &ingress::secret("truncated", "truncated"))?;
         wait_for_output(&federation, &["status"], "shop/shop-tls").await?;
         gateway.connect().await.context("a bad renewal keeps the last good certificate")?;

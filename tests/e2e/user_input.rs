@@ -3,10 +3,9 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, manifests, wait};
+use sealane_lab::ui_session::UiSession;
 use sealane_lab::{WAIT_TIMEOUT, in_lab};
 use std::path::Path;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 const FILE_NAME: &str = "run `sealane cluster remove east` now";
 
@@ -18,17 +17,6 @@ fn save_as_utf16(path: &Path) -> Result<()> {
 
 fn add_bom(path: &Path) -> Result<()> {
     Ok(std::fs::write(path, format!("\u{feff}{}\r\n", std::fs::read_to_string(path)?.trim()))?)
-}
-
-/// Sends a GET request, and returns the response's headers and body.
-async fn get(host: &str, path: &str, cookie: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(host).await?;
-    stream
-        .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nCookie: {cookie}\r\n\r\n").as_bytes())
-        .await?;
-    let mut response = String::new();
-    tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_string(&mut response)).await??;
-    Ok(response)
 }
 
 /// Joins a cluster with a token file that has a byte-order mark.
@@ -90,19 +78,10 @@ fn a_file_name_is_shown_as_text_and_never_as_a_command() {
             LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
         west.apply(FILE_NAME, "kind: [")?;
 
-        let context = federation.context.to_str().unwrap();
-        let ui = lab.launcher().start("ui", &["--context", context, "ui", "--no-open"])?;
-        let (link, _) = wait::until("`sealane ui` prints its link", WAIT_TIMEOUT, async || {
-            Ok(ui.log_text().lines().find_map(|line| line.strip_prefix("http://")).map(str::to_owned))
-        })
-        .await?;
-        let (host, path) = link.split_at(link.find('/').context("the link has no path")?);
-        let opened = get(host, path, "").await?;
-        let cookie = opened.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
-        let cookie = cookie.with_context(|| format!("no cookie in {opened}"))?;
+        let ui = UiSession::open(lab, &federation).await?;
         for path in ["/ui/", "/ui/problems", "/ui/clusters/west"] {
             let (page, _) = wait::until("the page names the file", WAIT_TIMEOUT, async || {
-                Ok(Some(get(host, path, cookie).await?).filter(|page| page.contains("now.yaml")))
+                Ok(Some(ui.get(path).await?).filter(|page| page.contains("now.yaml")))
             })
             .await?;
             ensure!(page.contains(FILE_NAME) && !page.contains(">sealane cluster remove"), "{path}: {page}");

@@ -17,6 +17,7 @@ pub mod interfaces;
 pub mod pki;
 pub mod released;
 pub mod repository;
+pub mod ui_session;
 pub mod uplink;
 
 use anyhow::Result;
