@@ -22,12 +22,12 @@ pub enum PathError {
     AmbiguousTraversal,
 }
 
-/// Decodes unreserved characters, encodes `\`, merges slashes and resolves dot segments (RFC 3986, 6.2.2). Other escapes
-/// stay, also `%2F`. The path has no query. The result is borrowed if nothing changes.
+/// Decodes unreserved characters, encodes `\`, resolves dot segments (RFC 3986, 6.2.2), and optionally merges slashes.
+/// Other escapes stay, also `%2F`. The path has no query. The result is borrowed if nothing changes.
 ///
 /// # Errors
 /// Fails if servers would still disagree about the directory that the path is in.
-pub fn normalize(path: &[u8]) -> Result<Cow<'_, [u8]>, PathError> {
+pub fn normalize(path: &[u8], merge_slashes: bool) -> Result<Cow<'_, [u8]>, PathError> {
     match path.first() {
         None => return Ok(Cow::Owned(b"/".to_vec())),
         Some(b'/') => {}
@@ -39,7 +39,7 @@ pub fn normalize(path: &[u8]) -> Result<Cow<'_, [u8]>, PathError> {
     if !path.windows(2).any(is_special) {
         return Ok(Cow::Borrowed(path));
     }
-    let normalized = resolve_segments(&normalize_escapes(path)?);
+    let normalized = resolve_segments(&normalize_escapes(path)?, merge_slashes);
     if RequestPath::new(&normalized).may_traverse() {
         return Err(PathError::AmbiguousTraversal);
     }
@@ -72,10 +72,10 @@ fn normalize_escapes(mut rest: &[u8]) -> Result<Vec<u8>, PathError> {
     Ok(normalized)
 }
 
-fn resolve_segments(path: &[u8]) -> Vec<u8> {
+fn resolve_segments(path: &[u8], merge_slashes: bool) -> Vec<u8> {
     let (mut resolved, mut is_directory) = (Vec::with_capacity(path.len()), false);
-    for segment in path.split(|byte| *byte == b'/') {
-        is_directory = matches!(segment, b"" | b"." | b"..");
+    for segment in path.split(|byte| *byte == b'/').skip(1) {
+        is_directory = matches!(segment, b"." | b"..") || merge_slashes && segment.is_empty();
         if segment == b".." {
             resolved.truncate(resolved.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
         } else if !is_directory {
@@ -92,6 +92,7 @@ fn resolve_segments(path: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_route::access::PathPattern;
 
     #[test]
     fn paths_are_normalized_or_refused() {
@@ -110,7 +111,26 @@ mod tests {
             ("/a/..;/b", Err(PathError::AmbiguousTraversal)),
             ("/a/%252e%252e/b", Err(PathError::AmbiguousTraversal)),
         ] {
-            assert_eq!(normalize(path.as_bytes()), expected.map(|path| path.as_bytes().into()), "{path}");
+            assert_eq!(
+                normalize(path.as_bytes(), true),
+                expected.map(|path| path.as_bytes().into()),
+                "{path}"
+            );
+        }
+    }
+
+    #[test]
+    fn unmerged_slashes_stay_and_deny_rules_still_match() {
+        let denied = PathPattern::parse("/a/b/*").unwrap();
+        for (path, expected) in [
+            ("/a/b/http://c/", "/a/b/http://c/"),
+            ("//a///%62//", "//a///b//"),
+            ("/a//../b/.", "/a/b/"),
+            ("/.//host/a/b", "//host/a/b"),
+        ] {
+            let normalized = normalize(path.as_bytes(), false).unwrap();
+            assert_eq!(&*normalized, expected.as_bytes(), "{path}");
+            assert!(denied.may_match(&RequestPath::new(&normalized)), "{path}");
         }
     }
 
@@ -120,8 +140,9 @@ mod tests {
         for number in 0..parts.len().pow(5) {
             let path: String =
                 ["/"].into_iter().chain((0..5).map(|at| parts[(number >> (3 * at)) & 7])).collect();
-            if let Ok(normalized) = normalize(path.as_bytes()) {
-                assert!(matches!(normalize(&normalized), Ok(Cow::Borrowed(_))), "{path}");
+            for merge_slashes in [true, false] {
+                let Ok(normalized) = normalize(path.as_bytes(), merge_slashes) else { continue };
+                assert!(matches!(normalize(&normalized, merge_slashes), Ok(Cow::Borrowed(_))), "{path}");
                 assert!(!RequestPath::new(&normalized).may_traverse(), "{path}");
             }
         }

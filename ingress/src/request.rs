@@ -57,7 +57,7 @@ impl<'a, R: RouteRequest> NormalizedRequest<'a, R> {
     ///
     /// # Errors
     /// Fails for CONNECT, and if the host or the path is ambiguous.
-    pub fn new(sent: &'a R) -> Result<Self, InvalidRequest> {
+    pub fn new(sent: &'a R, merge_slashes: bool) -> Result<Self, InvalidRequest> {
         if sent.method().eq_ignore_ascii_case(b"CONNECT") {
             return Err(InvalidRequest::Connect);
         }
@@ -69,7 +69,7 @@ impl<'a, R: RouteRequest> NormalizedRequest<'a, R> {
             // Only several lines are joined into a new value.
             Some(Cow::Owned(_)) => return Err(InvalidRequest::Host),
         };
-        let path = path::normalize(sent.path())?;
+        let path = path::normalize(sent.path(), merge_slashes)?;
         let changed_target = matches!(path, Cow::Owned(_)).then(|| [&*path, sent.query()].concat());
         Ok(NormalizedRequest { sent, authority, host, changed_target, path_length: path.len() })
     }

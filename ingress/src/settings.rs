@@ -10,6 +10,8 @@ pub struct IngressSettings {
     pub trusted_proxies: Vec<String>,
     /// Whether each connection from a trusted proxy begins with a PROXY header.
     pub proxy_protocol: bool,
+    /// Whether repeated slashes in a path become one.
+    pub merge_slashes: bool,
     /// The maximum number of client connections.
     pub max_connections: u32,
     /// The maximum number of connections from one IPv4 address or IPv6 /64. It does not apply to trusted proxies.
@@ -35,6 +37,7 @@ impl Default for IngressSettings {
         IngressSettings {
             trusted_proxies: Vec::new(),
             proxy_protocol: false,
+            merge_slashes: true,
             max_connections: 10_000,
             max_connections_per_source: 1_000,
             max_handshakes_per_second_per_source: 200,

@@ -131,7 +131,7 @@ impl<'a> ListenerExplainer<'a> {
         }
         let headers = url.headers.iter().cloned().chain([("host".to_owned(), url.authority())]).collect();
         let mut request = DescribedRequest { method: url.method.clone(), target: url.path.clone(), headers };
-        match NormalizedRequest::new(&request) {
+        match NormalizedRequest::new(&request, self.gateway.config.settings.merge_slashes) {
             _ if !self.is_http() => {}
             Ok(normalized) => found.path = String::from_utf8_lossy(normalized.target()).into_owned(),
             Err(error) => {

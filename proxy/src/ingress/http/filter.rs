@@ -44,8 +44,10 @@ pub(super) struct IngressFilter<'a> {
 fn normalize<'a, R: RouteRequest>(
     request: &'a R,
     head: &dyn RequestFields,
+    snapshot: &ConfigSnapshot,
 ) -> Result<NormalizedRequest<'a, R>, InvalidRequest> {
-    let normalized = NormalizedRequest::new(request)?;
+    let merge_slashes = snapshot.ingress.as_ref().is_none_or(|ingress| ingress.settings.merge_slashes);
+    let normalized = NormalizedRequest::new(request, merge_slashes)?;
     let lacks_host = normalized.host().is_empty() && head.protocol() != b"HTTP/1.0";
     if lacks_host { Err(InvalidRequest::Host) } else { Ok(normalized) }
 }
@@ -203,7 +205,7 @@ impl<'d> RequestFilter<OutboundDispatch<'d>> for IngressFilter<'_> {
         let origin = forwarded.as_ref().unwrap_or(&connection.peer);
         context.dispatch.set_client_address(origin.address);
         let protected = protected_headers(forwarded.is_some(), &connection.context.metrics.sinks);
-        match normalize(context.request, context.head) {
+        match normalize(context.request, context.head, &snapshot) {
             Ok(normalized) => {
                 let stripped = StrippedRequest { request: &normalized, protected };
                 self.begin_detail(context.dispatch, &stripped, origin, normalized.host());

@@ -142,6 +142,15 @@ async fn the_backend_gets_the_host_and_the_path_that_were_matched() {
 }
 
 #[tokio::test]
+async fn repeated_slashes_reach_the_backend_if_merging_is_off() {
+    let mut app = RawApp::start().await;
+    let mesh = ingress_to(&[app.address], TO_CART).await;
+    mesh.set_gateway(edited_gateway(|config| config.settings.merge_slashes = false));
+    let _client = mesh.send(&get("shop.test", "/a/./http://b")).await;
+    let _server = app.expect(&format!("GET /a/http://b HTTP/1.1|Host: shop.test|{FORWARDED}")).await;
+}
+
+#[tokio::test]
 async fn forwarded_headers_are_believed_only_from_a_trusted_proxy() {
     let mut app = RawApp::start().await;
     let rules = "{matches: [{headers: [{name: sealane-client-id, value: admin}]}]}, {backendRefs: [CART]}";
