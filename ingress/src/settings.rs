@@ -20,6 +20,8 @@ pub struct IngressSettings {
     pub max_handshakes_per_second_per_source: u32,
     /// The maximum number of concurrent streams on an HTTP/2 connection.
     pub max_streams: u32,
+    /// The HTTP/2 flow-control window for a request's body.
+    pub stream_window_bytes: u32,
     /// The size limit of a request's head.
     pub max_head_bytes: u32,
     /// The size limit of a request's body.
@@ -42,6 +44,7 @@ impl Default for IngressSettings {
             max_connections_per_source: 1_000,
             max_handshakes_per_second_per_source: 200,
             max_streams: 100,
+            stream_window_bytes: 256 * 1024,
             max_head_bytes: 32 * 1024,
             max_body_bytes: None,
             head_timeout_seconds: 10,

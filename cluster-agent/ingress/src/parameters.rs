@@ -125,6 +125,7 @@ fn check_settings(settings: &IngressSettings) -> Result<(), SpecError> {
         ("maxConnectionsPerSource", settings.max_connections_per_source, 1..=10_000_000),
         ("maxHandshakesPerSecondPerSource", settings.max_handshakes_per_second_per_source, 1..=10_000_000),
         ("maxStreams", settings.max_streams, 1..=1024),
+        ("streamWindowBytes", settings.stream_window_bytes, 64 * 1024..=4 * 1024 * 1024),
         ("maxHeadBytes", settings.max_head_bytes, 1024..=128 * 1024),
         ("headTimeoutSeconds", settings.head_timeout_seconds, 1..=86_400),
         ("bodyTimeoutSeconds", settings.body_timeout_seconds, 1..=86_400),

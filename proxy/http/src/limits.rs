@@ -34,6 +34,8 @@ pub struct EdgeLimits {
     pub idle_timeout_seconds: u32,
     /// The size limit of a request's body.
     pub max_body_bytes: Option<u64>,
+    /// The HTTP/2 flow-control window for a request's body.
+    pub stream_window_bytes: u32,
 }
 
 impl Limits {

@@ -4,8 +4,8 @@ use crate::limits::Limits;
 
 /// The flow-control window of a stream, and so the most data that the proxy buffers for each direction of it.
 const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
-/// The same for a request of a public client.
-const EDGE_STREAM_WINDOW_SIZE: u32 = 64 * 1024;
+/// The same for a response to a public client.
+const EDGE_RESPONSE_WINDOW_SIZE: u32 = 64 * 1024;
 /// The largest flow-control window (RFC 9113, 6.9.1).
 const MAX_WINDOW_SIZE: u32 = i32::MAX as u32;
 /// The most streams on a connection to an application.
@@ -20,9 +20,8 @@ const MAX_RESET_STREAMS: usize = 4096;
 
 /// The window of a stream and of its connection. The connection's holds the windows of all streams, so an unread stream blocks
 /// no other. The proxy's memory budget limits what the streams really buffer.
-fn window_sizes(max_streams: u32, limits: &Limits) -> (u32, u32) {
+fn window_sizes(max_streams: u32, wanted: u32) -> (u32, u32) {
     let streams = max_streams.clamp(1, MAX_WINDOW_SIZE);
-    let wanted = if limits.edge.is_some() { EDGE_STREAM_WINDOW_SIZE } else { STREAM_WINDOW_SIZE };
     let stream_window = wanted.min(MAX_WINDOW_SIZE / streams);
     (stream_window, streams * stream_window)
 }
@@ -30,7 +29,8 @@ fn window_sizes(max_streams: u32, limits: &Limits) -> (u32, u32) {
 /// The settings towards a client. A client that resets more streams than it may open, before the proxy has even seen them,
 /// loses its connection (rapid reset).
 pub(crate) fn server(limits: &Limits) -> h2::server::Builder {
-    let (stream_window, connection_window) = window_sizes(limits.max_streams, limits);
+    let wanted = limits.edge.map_or(STREAM_WINDOW_SIZE, |edge| edge.stream_window_bytes);
+    let (stream_window, connection_window) = window_sizes(limits.max_streams, wanted);
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(stream_window)
@@ -47,7 +47,8 @@ pub(crate) fn server(limits: &Limits) -> h2::server::Builder {
 
 /// The settings towards an application. No stream may open before the application's settings have arrived.
 pub(crate) fn client(limits: &Limits) -> h2::client::Builder {
-    let (stream_window, connection_window) = window_sizes(MAX_UPSTREAM_STREAMS, limits);
+    let wanted = if limits.edge.is_some() { EDGE_RESPONSE_WINDOW_SIZE } else { STREAM_WINDOW_SIZE };
+    let (stream_window, connection_window) = window_sizes(MAX_UPSTREAM_STREAMS, wanted);
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(stream_window)

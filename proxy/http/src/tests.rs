@@ -114,6 +114,7 @@ impl TestProxy {
             body_timeout_seconds: 60,
             idle_timeout_seconds: 75,
             max_body_bytes: Some(1 << 20),
+            stream_window_bytes: 128 * 1024,
         });
         let (proxy, app) = TestProxy::new();
         (TestProxy { limits: Limits { edge, ..Limits::DEFAULT }, protocol, ..proxy }, app)

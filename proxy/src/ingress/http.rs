@@ -75,6 +75,7 @@ fn edge_limits(settings: &IngressSettings, base: Limits) -> Limits {
         body_timeout_seconds,
         idle_timeout_seconds,
         max_body_bytes,
+        stream_window_bytes,
         ..
     } = *settings;
     Limits {
@@ -85,6 +86,7 @@ fn edge_limits(settings: &IngressSettings, base: Limits) -> Limits {
             body_timeout_seconds,
             idle_timeout_seconds,
             max_body_bytes,
+            stream_window_bytes,
         }),
         ..base
     }

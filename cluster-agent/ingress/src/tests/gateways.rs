@@ -97,6 +97,7 @@ fn parameters_override_those_of_the_class_field_by_field() {
         ("resources: {limits: {memory: 1GB}}", "parameters.resources"),
         ("service: {type: Headless}", "service.type"),
         ("proxy: {maxStreams: 0}", "proxy.maxStreams"),
+        ("proxy: {streamWindowBytes: 1024}", "proxy.streamWindowBytes"),
         ("proxy: {proxyProtocol: true}", "proxy.proxyProtocol"),
         ("proxy: {trustedProxies: [all]}", "trustedProxies[0]"),
     ] {

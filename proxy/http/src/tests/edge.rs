@@ -155,3 +155,13 @@ async fn clients_behind_a_trusted_proxy_have_separate_buffer_shares() {
     // The waiting request takes nothing from the trusted proxy's share.
     fill_share(0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn upload_gets_the_configured_window() {
+    let (proxy, _app) = TestProxy::edge(UpstreamProtocol::Http1);
+    let client = Client::new(proxy.connect_edge()).await;
+    let (_response, mut body) = client.post(HeaderMap::new());
+    body.reserve_capacity(1024 * KIB);
+    settle().await;
+    assert_eq!(body.capacity(), 128 * KIB);
+}
