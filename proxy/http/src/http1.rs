@@ -23,7 +23,7 @@ use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
 use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
 use crate::pool::http1::{ClientId, PoolClient, PoolLease, ReuseScope};
-use crate::refuse::reply_and_linger;
+use crate::refuse::{LINGER_TIMEOUT, reply_and_linger};
 use crate::selector::{EndpointPin, EndpointSelector, UpstreamProtocol};
 use crate::steps::{self, FilterRun, or_timeout, report};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
@@ -37,14 +37,10 @@ use sealane_balance::retry::{RetryAction, RetryLimits, RetryState, RetryTrigger,
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 pub(crate) use translated::forward_translated;
 use upstreams::{ClientUpstreams, Upstream};
-
-/// How long a closing connection discards what the client still sends. Some clients read a refusal only after their upload.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to do with the client's connection at the end.
 pub enum ConnectionEnd {

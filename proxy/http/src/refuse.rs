@@ -12,7 +12,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long a refused connection stays open at most.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a closing connection waits for a client that neither reads nor sends.
-const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the proxy discards a client's data after its last response.
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Refuses a connection from which nothing was read, within one second. An HTTP/1 client gets the error as a response. An
 /// HTTP/2 client gets a GOAWAY that names it, and says that no stream was processed.

@@ -16,6 +16,7 @@ use crate::idle::IdleTimer;
 use crate::limits::PeerBucket;
 use crate::mirror::MirrorSender;
 use crate::proxy_status::ProxyStatus;
+use crate::refuse::{LINGER_IDLE_TIMEOUT, LINGER_TIMEOUT};
 use crate::translated_body::{BodyPart, MAX_PART_BYTES};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -23,6 +24,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// While data waits, credit goes back in steps of at least this size. Servers count small WINDOW_UPDATE frames as overhead.
 const MIN_CREDIT_BYTES: usize = 16 * 1024;
@@ -37,6 +39,17 @@ pub(super) fn sidecar_error(
 ) -> Option<RequestEvent<'_>> {
     let error = ProxyStatus::of_http2(headers, status, grpc_status)?;
     Some(RequestEvent::SidecarError(error.outcome(status, grpc_status)?, error))
+}
+
+/// Reads and drops a body until it ends, pauses or has taken too long.
+pub(super) async fn discard_body(mut body: RecvStream) {
+    let discarding = async {
+        while let Ok(Some(Ok(data))) = timeout(LINGER_IDLE_TIMEOUT, body.data()).await {
+            // This fails only for a closed stream, which needs no credit.
+            let _ = body.flow_control().release_capacity(data.len());
+        }
+    };
+    let _ = timeout(LINGER_TIMEOUT, discarding).await;
 }
 
 /// Why a body cannot be forwarded.
@@ -199,6 +212,15 @@ impl BodyForwarder {
     pub(super) fn discard_queue(&mut self) {
         self.pending_credit += std::mem::take(&mut self.queue).len() - std::mem::take(&mut self.credited);
         self.return_credit();
+    }
+
+    /// Drops the queued data. Returns the stream if its sender has not ended it.
+    pub(super) fn into_unreceived(mut self) -> Option<RecvStream> {
+        if self.is_received {
+            return None;
+        }
+        self.discard_queue();
+        Some(self.receive)
     }
 
     /// How much of the queue is not held back.

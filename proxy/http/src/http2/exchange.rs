@@ -5,7 +5,7 @@ mod response;
 mod to_http1;
 
 use super::ClientConnection;
-use super::body::{BodyError, BodyForwarder};
+use super::body::{BodyError, BodyForwarder, discard_body};
 use super::edit::{RequestView, check_host, edit_request};
 use super::go_away::GoAwayReason;
 use super::grpc_retry;
@@ -84,6 +84,8 @@ struct Exchange<'a, F, D> {
     deliveries: u32,
     /// Whether a running application has refused an attempt.
     is_refused: bool,
+    /// Whether the response has ended. Otherwise the stream must be dropped at once, which resets it.
+    is_answered: bool,
 }
 
 /// The stream to the application.
@@ -117,6 +119,7 @@ pub(super) fn forward<'a, D: Dispatch>(
         is_repeated: false,
         deliveries: 0,
         is_refused: false,
+        is_answered: false,
         deadline: None,
     };
     carrier::prepare_request(&mut exchange.head);
@@ -125,41 +128,9 @@ pub(super) fn forward<'a, D: Dispatch>(
         *exchange.head.method_mut() = Method::GET;
     }
     async move {
-        match exchange.run_filters().await {
-            Ok(FilterAction::Continue) => {}
-            Ok(FilterAction::Respond(response)) => {
-                return Box::pin(exchange.send_local_response(response)).await;
-            }
-            Err(error) => return exchange.fail(error),
-        }
-        if let Some(id) = client.edge_id {
-            if exchange.dispatch.selector().upstream_protocol() == UpstreamProtocol::Http1
-                || is_websocket(&exchange.head)
-            {
-                let forwarded = Box::pin(exchange.forward_to_http1(PoolClient::sharing(id))).await;
-                return forwarded.unwrap_or_else(|error| exchange.fail(error));
-            }
-            if let Err(error) = exchange.apply_edge_limits() {
-                return exchange.fail(ProxyError::invalid_request(error).into());
-            }
-        }
-        if let Err(error) = exchange.apply_plan() {
-            return exchange.fail(error.into());
-        }
-        let mut response = match exchange.send_request().await {
-            Ok((upstream, response)) => exchange.begin_response(upstream, response),
-            Err(error) => return exchange.fail(error),
-        };
-        let Some(open) = &mut response else { return };
-        let forwarded = poll_fn(|cx| exchange.poll_response(open, cx)).await;
-        let abort = exchange.end_response(open, forwarded);
-        // Box the future, so that the requests that do not need it stay small.
-        let Some(aborting) = abort
-            .and_then(|abort| Some(Box::pin(response.take()?.abort(abort, client, &mut exchange.dispatch))))
-        else {
-            return;
-        };
-        aborting.await;
+        exchange.run().await;
+        let Some(lingering) = exchange.linger().map(Box::pin) else { return };
+        lingering.await;
     }
 }
 
@@ -206,6 +177,62 @@ pub(super) fn upstream_error(error: &h2::Error) -> ProxyError {
 }
 
 impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
+    /// Handles the request until its response has ended.
+    async fn run(&mut self) {
+        let client = self.client;
+        match self.run_filters().await {
+            Ok(FilterAction::Continue) => {}
+            Ok(FilterAction::Respond(response)) => {
+                return Box::pin(self.send_local_response(response)).await;
+            }
+            Err(error) => return self.fail(error),
+        }
+        if let Some(id) = client.edge_id {
+            if self.dispatch.selector().upstream_protocol() == UpstreamProtocol::Http1
+                || is_websocket(&self.head)
+            {
+                let forwarded = Box::pin(self.forward_to_http1(PoolClient::sharing(id))).await;
+                self.is_answered = forwarded.is_ok();
+                return forwarded.unwrap_or_else(|error| self.fail(error));
+            }
+            if let Err(error) = self.apply_edge_limits() {
+                return self.fail(ProxyError::invalid_request(error).into());
+            }
+        }
+        if let Err(error) = self.apply_plan() {
+            return self.fail(error.into());
+        }
+        let mut response = match self.send_request().await {
+            Ok((upstream, response)) => self.begin_response(upstream, response),
+            Err(error) => return self.fail(error),
+        };
+        let Some(open) = &mut response else { return };
+        let forwarded = poll_fn(|cx| self.poll_response(open, cx)).await;
+        self.is_answered = forwarded.is_ok();
+        let abort = self.end_response(open, forwarded);
+        // Box the future, so that the requests that do not need it stay small.
+        let Some(aborting) =
+            abort.and_then(|abort| Some(Box::pin(response.take()?.abort(abort, client, &mut self.dispatch))))
+        else {
+            return;
+        };
+        aborting.await;
+    }
+
+    /// Ends the exchange. If a public client still uploads after its response, returns a future that discards the rest: curl 7
+    /// loses a response that `RST_STREAM(NO_ERROR)` follows at once. gRPC clients expect that reset.
+    fn linger(self) -> Option<impl Future<Output = ()>> {
+        if self.client.edge_id.is_none() || !self.is_answered || self.is_grpc {
+            return None;
+        }
+        let (rest, filters) = (self.request_body.into_unreceived()?, self.filters);
+        Some(async move {
+            discard_body(rest).await;
+            // The filters count the stream as a request in flight.
+            drop(filters);
+        })
+    }
+
     /// Runs the filters. While one waits, the head counts in the buffer budget.
     fn run_filters(&mut self) -> impl Future<Output = Result<FilterAction, ExchangeError>> {
         let (mut run, mut reservation) = (FilterRun::default(), None);

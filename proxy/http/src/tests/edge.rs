@@ -165,3 +165,36 @@ async fn upload_gets_the_configured_window() {
     settle().await;
     assert_eq!(body.capacity(), 128 * KIB);
 }
+
+#[tokio::test(start_paused = true)]
+async fn upload_is_discarded_for_a_limited_time_after_an_early_response() {
+    use UpstreamProtocol::{Http1, Http2};
+    // Without a backend, the proxy itself refuses the declared length.
+    for (backend, pause, reset_after) in
+        [(None, 4, 30), (None, 9, 5), (Some(Http1), 4, 30), (Some(Http2), 4, 30)]
+    {
+        let (proxy, mut app) = TestProxy::edge(backend.unwrap_or(Http1));
+        let client = Client::new(proxy.connect_edge()).await;
+        let length = if backend.is_some() { 1024 * KIB } else { 2048 * KIB };
+        let (response, mut body) =
+            client.send(Request::post("https://a/").header("content-length", length), false);
+        if backend == Some(Http1) {
+            let mut server = app.accept().await;
+            received(&mut server).await;
+            send(&mut server, "HTTP/1.1 413 Too Large|Connection: close|Content-Length: 0||").await;
+        } else if backend == Some(Http2) {
+            let refusal = Response::builder().status(413).body(()).unwrap();
+            within(serve_app(app).recv()).await.unwrap().2.send_response(refusal, true).unwrap();
+        }
+        assert_eq!(within(response).await.unwrap().status(), 413);
+        let began = Instant::now();
+        let reason = loop {
+            body.send_data(vec![b'a'; 100 * KIB].into(), false).unwrap();
+            let reset = std::future::poll_fn(|cx| body.poll_reset(cx));
+            if let Ok(reason) = timeout(Duration::from_secs(pause), reset).await {
+                break reason.unwrap();
+            }
+        };
+        assert_eq!((reason, began.elapsed().as_secs()), (h2::Reason::NO_ERROR, reset_after), "{backend:?}");
+    }
+}

@@ -31,7 +31,9 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             &mut self.dispatch,
             RequestEvent::LocalResponse { status: response.status().as_u16(), grpc_status, error },
         );
-        self.respond.send_response(response, is_end_of_stream).ok()
+        let send = self.respond.send_response(response, is_end_of_stream).ok()?;
+        self.is_answered = is_end_of_stream;
+        Some(send)
     }
 
     /// Sends a whole response. Until its body is written, the request stays in flight and counts in the buffer budget.
@@ -51,8 +53,8 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             return;
         };
         let (_on_drop, written) = oneshot::channel();
-        let is_queued = send.send_data(Bytes::from_owner(LastData { data, _on_drop }), true).is_ok();
-        if is_queued && timeout(BODY_TIMEOUT, written).await.is_err() {
+        self.is_answered = send.send_data(Bytes::from_owner(LastData { data, _on_drop }), true).is_ok();
+        if self.is_answered && timeout(BODY_TIMEOUT, written).await.is_err() {
             send.send_reset(Reason::CANCEL);
         }
     }
