@@ -15,6 +15,9 @@ use serde_json::Value;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
+/// Before OpenSSL 3.2, `x509 -req` writes version 1 unless the certificate has an extension.
+const VERSION_3_HINT: &str =
+    "If `openssl x509 -req` signed it, sign it again with `-extfile <(echo subjectAltName=DNS:HOSTNAME)`";
 const CERTIFICATE_KEY: &str = "tls.crt";
 const PRIVATE_KEY_KEY: &str = "tls.key";
 pub(crate) const ROOTS_KEY: &str = "ca.crt";
@@ -198,9 +201,10 @@ fn certificate(secret: &Value) -> Result<Arc<Certificate>, SpecError> {
     let (chain, key) = (secret_entry(secret, CERTIFICATE_KEY)?, secret_entry(secret, PRIVATE_KEY_KEY)?);
     match CertifiedKey::from_pem(&chain, &key) {
         Ok(certified) => Ok(Arc::new(Certificate::Valid(certified))),
-        Err(error @ (WebCertificateError::Pem(_) | WebCertificateError::Malformed)) => {
-            Err(SpecError::new(CERTIFICATE_KEY, error))
+        Err(error @ WebCertificateError::Malformed) => {
+            Err(SpecError::new(CERTIFICATE_KEY, format!("{error}. {VERSION_3_HINT}")))
         }
+        Err(error @ WebCertificateError::Pem(_)) => Err(SpecError::new(CERTIFICATE_KEY, error)),
         Err(error) => Err(SpecError::new(PRIVATE_KEY_KEY, error)),
     }
 }
