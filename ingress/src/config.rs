@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The prefix of the ServiceAccount, the Deployment and the Service of a Gateway.
 pub const NAME_PREFIX: &str = "sealane-ingress-";
+/// The port of the health endpoint on Kubernetes, on the pods and on the Service.
+pub const HEALTH_PORT: u16 = 15_021;
 
 /// A Gateway without its routes, keys and backends, which change apart from it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +53,14 @@ pub enum ListenerProtocol {
     TlsTerminate,
     /// TCP.
     Tcp,
+}
+
+impl ListenerProtocol {
+    /// Whether the listener decrypts, and so needs a certificate.
+    #[must_use]
+    pub fn terminates_tls(self) -> bool {
+        matches!(self, Self::Https | Self::TlsTerminate)
+    }
 }
 
 /// The check of client certificates.

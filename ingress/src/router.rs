@@ -22,6 +22,7 @@ pub struct ListenerRoutes {
     /// The listener.
     pub listener: Listener,
     hosts: HostMap<HostTables>,
+    has_routes: bool,
 }
 
 impl ListenerRoutes {
@@ -75,13 +76,17 @@ impl Router {
         hosts: impl IntoIterator<Item = (&'a VirtualHostKey, &'a HostTables)>,
     ) -> Self {
         let mut by_listener = HashMap::<&str, HostMap<HostTables>>::new();
-        for (key, tables) in hosts {
+        for (key, tables) in hosts.into_iter().filter(|(_, tables)| !tables.is_empty()) {
             by_listener.entry(&key.listener).or_default().insert(&key.hostname, Arc::clone(tables));
         }
         let mut router = Router::default();
         for listener in listeners {
-            let hosts = by_listener.remove(listener.name.as_str()).unwrap_or_default();
-            let routes = ListenerRoutes { listener: listener.clone(), hosts };
+            let hosts = by_listener.remove(listener.name.as_str());
+            let routes = ListenerRoutes {
+                listener: listener.clone(),
+                has_routes: hosts.is_some(),
+                hosts: hosts.unwrap_or_default(),
+            };
             router.ports.entry(listener.port).or_default().insert(&listener.hostname, routes);
         }
         router
@@ -91,6 +96,12 @@ impl Router {
     #[must_use]
     pub fn listener(&self, port: u16, host: &str) -> Option<&ListenerRoutes> {
         self.ports.get(&port)?.matching(host).next()
+    }
+
+    /// Whether one of the router's listeners has a route.
+    #[must_use]
+    pub fn has_routes(&self, listener: &Listener) -> bool {
+        self.listener(listener.port, listener.hostname.as_str()).is_some_and(|routes| routes.has_routes)
     }
 
     /// Finds the rule for a [normalized](crate::request::NormalizedRequest) request.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// An accepted reference from a route to a parent.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Attached {
+pub(crate) struct AcceptedParentRef {
     /// An older TLSRoute or TCPRoute that gets connections which this route matches. The standard accepts both.
     pub(crate) shadowed_by: Option<ObjectKey>,
 }
@@ -124,7 +124,7 @@ impl<'a> GatewayRoutes<'a> {
         owner: &ListenerOwner<'_>,
         parent: &GatewayParentRef,
         route: &'a Arc<ResolvedRoute>,
-    ) -> Result<Attached, RouteCondition> {
+    ) -> Result<AcceptedParentRef, RouteCondition> {
         if let Some(error) = &parent.error {
             return Err(RouteCondition::invalid(error));
         }
@@ -155,7 +155,7 @@ impl<'a> GatewayRoutes<'a> {
                 }
             }
         }
-        Ok(Attached { shadowed_by })
+        Ok(AcceptedParentRef { shadowed_by })
     }
 
     pub(crate) fn attached_routes(&self, listener: usize) -> u32 {

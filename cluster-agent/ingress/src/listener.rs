@@ -9,8 +9,8 @@ use crate::reason::{
 };
 use crate::references::Resolver;
 use crate::spec::{FromNamespaces, FrontendValidation, ListenerSpec, RouteGroupKind, TlsMode};
-use sealane_core::net::ports::{APP_PROBE_PORT, SIDECAR_ADMIN_PORT};
-use sealane_ingress::config::{ClientValidation, Listener, ListenerProtocol};
+use sealane_core::net::ports::SIDECAR_ADMIN_PORT;
+use sealane_ingress::config::{ClientValidation, HEALTH_PORT, Listener, ListenerProtocol};
 use sealane_ingress::hostname::HostPattern;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::GATEWAY_GROUP;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The health port and the admin port of a Gateway's pods on Kubernetes.
-const RESERVED_PORTS: [u16; 2] = [APP_PROBE_PORT, SIDECAR_ADMIN_PORT];
+const RESERVED_PORTS: [u16; 2] = [HEALTH_PORT, SIDECAR_ADMIN_PORT];
 
 /// A listener of a Gateway or a ListenerSet.
 pub(crate) struct ResolvedListener<'a> {
@@ -50,10 +50,6 @@ fn protocol(spec: &ListenerSpec) -> Result<ListenerProtocol, Cause> {
     }
 }
 
-fn terminates_tls(protocol: ListenerProtocol) -> bool {
-    matches!(protocol, ListenerProtocol::Https | ListenerProtocol::TlsTerminate)
-}
-
 /// Checks that the fields fit the protocol. Returns the host name.
 fn check_fields(spec: &ListenerSpec, protocol: ListenerProtocol) -> Result<HostPattern, SpecError> {
     ensure(spec.filters.is_none(), "filters", "is not supported: put the filters in the routes")?;
@@ -66,7 +62,7 @@ fn check_fields(spec: &ListenerSpec, protocol: ListenerProtocol) -> Result<HostP
     }
     let has_certificates = spec.tls.as_ref().is_some_and(|tls| !tls.certificate_refs.is_empty());
     ensure(
-        has_certificates || !terminates_tls(protocol),
+        has_certificates || !protocol.terminates_tls(),
         "tls.certificateRefs",
         "is required to terminate TLS",
     )?;
@@ -111,7 +107,7 @@ impl<'a> ResolvedListener<'a> {
             return Err(Reason::PortUnavailable.because(format!("port: the proxy itself uses {port}")));
         }
         let mut certificates = Vec::new();
-        if let Some(tls) = spec.tls.as_ref().filter(|_| terminates_tls(protocol)) {
+        if let Some(tls) = spec.tls.as_ref().filter(|_| protocol.terminates_tls()) {
             let resolved = resolver.certificates(owner, &tls.certificate_refs);
             if let Some(error) = resolved.error {
                 if resolved.by_name.values().all(|certificate| **certificate == Certificate::Invalid) {
@@ -157,7 +153,7 @@ impl<'a> ResolvedListener<'a> {
         gateway: &IngressObject,
         validation: &FrontendValidation,
     ) {
-        let Some(config) = self.config.as_mut().filter(|config| terminates_tls(config.protocol)) else {
+        let Some(config) = self.config.as_mut().filter(|config| config.protocol.terminates_tls()) else {
             return;
         };
         let roots =

@@ -1,6 +1,6 @@
 //! Keeps the resolved routes and their status from one translation to the next.
 
-use crate::attachment::{Attached, GatewayRoutes};
+use crate::attachment::{AcceptedParentRef, GatewayRoutes};
 use crate::backend_tls::BackendTlsPolicies;
 use crate::gateway::{ListenerOwner, ResolvedGateway};
 use crate::inputs::{ClusterFacts, IngressKind, ObjectName};
@@ -55,7 +55,7 @@ struct Outcome {
     /// The index in [`RoutingObject::gateway_parents`].
     reference: usize,
     gateway: Arc<ObjectName>,
-    result: Result<Attached, RouteCondition>,
+    result: Result<AcceptedParentRef, RouteCondition>,
 }
 
 #[derive(Debug)]

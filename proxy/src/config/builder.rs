@@ -58,7 +58,23 @@ const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 type HealthKey = (String, ClusterName, ServiceKey, u16);
 type ClientTlsKey = (ClusterName, BTreeSet<SpiffeId>, TlsTerminator);
-type PoolCacheKey = (GatewayAddress, String, BTreeSet<SpiffeId>, TlsTerminator);
+type PoolCacheKey = (GatewayAddress, PoolPeer);
+
+/// Whom the connections of a pool reach at its address.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PoolPeer {
+    Mtls {
+        server_name: String,
+        accepted: BTreeSet<SpiffeId>,
+        terminator: TlsTerminator,
+    },
+    /// `pod_hash` tells apart the pods that have had the same address.
+    Plaintext {
+        service: ServiceKey,
+        port: u16,
+        pod_hash: Option<u64>,
+    },
+}
 
 /// Holds the config items, and builds snapshots from them.
 #[derive(Debug)]
@@ -580,11 +596,12 @@ impl SnapshotBuilder {
         let existing = self.client_tls.get(&key).and_then(Weak::upgrade);
         let tls = existing.unwrap_or_else(|| made(accepted.clone()));
         self.client_tls.insert(key, Arc::downgrade(&tls));
-        let pool = self.pool(
-            (address.clone(), server_name.to_str().into_owned(), accepted.clone(), terminator),
-            &tls,
-            via,
-        );
+        let peer = PoolPeer::Mtls {
+            server_name: server_name.to_str().into_owned(),
+            accepted: accepted.clone(),
+            terminator,
+        };
+        let pool = self.pool((address.clone(), peer), Some(&tls), via);
         let mtls = Some(MtlsDial { target, server_name, accepted, tls, peer_name: Default::default() });
         Ok(DialConfig { address, mtls, cluster_removed, pool })
     }
@@ -593,12 +610,12 @@ impl SnapshotBuilder {
     fn pool(
         &mut self,
         key: PoolCacheKey,
-        tls: &Arc<rustls::ClientConfig>,
+        tls: Option<&Arc<rustls::ClientConfig>>,
         via: &UpstreamRoute,
     ) -> Arc<SessionPool> {
         let (pool, by) = self.pools.get(&key).cloned().unwrap_or_default();
-        let is_same = by.upgrade().is_some_and(|by| Arc::ptr_eq(&by, tls));
-        let pool = pool.upgrade().filter(|_| is_same).unwrap_or_else(|| {
+        let tls = tls.map(Arc::downgrade).unwrap_or_default();
+        let pool = pool.upgrade().filter(|_| by.ptr_eq(&tls)).unwrap_or_else(|| {
             let mut pool = SessionPool::default();
             if matches!(via, UpstreamRoute::GatewayTo(_)) {
                 let shared = self.gateway_addresses.entry(key.0.clone()).or_default();
@@ -607,7 +624,7 @@ impl SnapshotBuilder {
             }
             Arc::new(pool)
         });
-        self.pools.insert(key, (Arc::downgrade(&pool), Arc::downgrade(tls)));
+        self.pools.insert(key, (Arc::downgrade(&pool), tls));
         pool
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn check(
     let Some(host) = host.map(HostPattern::as_str) else {
         let mut usable = ingress.listeners.iter().filter(|listener| is_usable(listener)).peekable();
         usable.peek().ok_or(Unhealthy::NoListener)?;
-        let has_route = usable.any(|listener| ingress.routed_listeners.contains(&listener.name));
+        let has_route = usable.any(|listener| ingress.router.has_routes(listener));
         return has_route.then_some(()).ok_or(Unhealthy::NoRoute);
     };
     let owners = ingress.ports.keys().filter_map(|port| ingress.router.listener(*port, host));

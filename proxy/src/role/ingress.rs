@@ -4,7 +4,7 @@
 //! latest snapshot, and none holds one while it waits for a client.
 
 use crate::config::snapshot::ConfigSnapshot;
-use crate::config::snapshot::ingress::{IngressSnapshot, PortProtocol, terminates_tls};
+use crate::config::snapshot::ingress::{IngressSnapshot, PortProtocol};
 use crate::context::ProxyContext;
 use crate::ingress::http::{self, ClientTls, IngressClient};
 use crate::ingress::tcp::TcpRelay;
@@ -240,7 +240,7 @@ impl IngressServer {
                 Handler::Relay(Box::new(TcpRelay::admit(&self.context, routes, peer, server_name)?))
             }
         };
-        let tls = if terminates_tls(listener) {
+        let tls = if listener.protocol.terminates_tls() {
             let found = gateway.tls.get(&listener.name);
             found.map_or(TlsMode::NoCertificate, |tls| TlsMode::Terminate(Arc::clone(&tls.config)))
         } else {

@@ -14,14 +14,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
+pub use sealane_ingress::config::HEALTH_PORT;
+
 /// The host name in the certificate. The listeners serve every name.
 pub const HOST: &str = "shop.example.com";
 /// The port of the plaintext listener.
 pub const HTTP_PORT: u16 = 18_080;
 /// The port of the HTTPS listener.
 pub const HTTPS_PORT: u16 = 18_443;
-/// The port of the health endpoint.
-pub const HEALTH_PORT: u16 = 15_021;
 /// The name of the manifest that holds the Secret.
 pub const SECRET_MANIFEST: &str = "shop.public.secret";
 /// The port of the admin listener.

@@ -13,6 +13,8 @@ fn each_route_gets_the_reason_that_the_standard_names() {
         (TcpRoute, "a", TO_CART, "!Accepted:NotAllowedByListeners"),
         (HttpRoute, "a", "parentRefs: [{name: public, port: 81}]", "!Accepted:NoMatchingParent"),
         (HttpRoute, "a", "parentRefs: [{name: foreign}, {name: public}, {name: public}]", ""),
+        (HttpRoute, "a", "parentRefs: [{name: foreign, port: web}, {name: public}]", ""),
+        (HttpRoute, "a", "parentRefs: [{name: public, section: web}]", "!Accepted:UnsupportedValue"),
         (HttpRoute, "a", "hostnames: [shop.test]", "!Accepted:NoMatchingListenerHostname"),
         (HttpRoute, "a", "hostnames: ['a.shop.test:80']", "!Accepted:UnsupportedValue"),
         (HttpRoute, "a", "hostnames: a.shop.test", "!Accepted:UnsupportedValue"),

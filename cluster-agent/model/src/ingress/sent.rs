@@ -179,6 +179,5 @@ fn certificate(name: &str, content: &Certificate) -> wire::IngressCertificate {
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
-    // The configuration types have no map with structured keys, so this cannot fail.
-    serde_json::to_vec(value).unwrap_or_default()
+    serde_json::to_vec(value).expect("every map has keys that JSON can hold")
 }

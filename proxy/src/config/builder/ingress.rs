@@ -4,9 +4,9 @@ use super::SnapshotBuilder;
 use super::local::ServicePort;
 use crate::config::app_protocol::{self, RequestProtocol};
 use crate::config::items::ingress::{BackendItem, IngressItems};
+use crate::config::snapshot::OutboundPort;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::ingress::{IngressBackend, IngressSnapshot, PortProtocol};
-use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::tls::backend::BackendTlsClient;
 use crate::tls::public::ListenerTls;
 use imbl::OrdMap;
@@ -15,7 +15,7 @@ use sealane_http::RequestLimiter;
 use sealane_ingress::config::{ClientValidation, Listener};
 use sealane_ingress::router::Router;
 use sealane_ingress::settings::IngressSettings;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A Gateway's snapshot, and the items that it was built from.
@@ -39,17 +39,19 @@ impl SnapshotBuilder {
         let gateway = &items.gateway.parsed;
         let listeners = &gateway.listeners;
         let same_listeners = last.as_ref().filter(|last| Arc::ptr_eq(&last.items.gateway, &items.gateway));
-        let (router, routed_listeners) = match same_listeners
-            .filter(|last| last.items.hosts.ptr_eq(&items.hosts))
-        {
-            Some(last) => (Arc::clone(&last.snapshot.router), Arc::clone(&last.snapshot.routed_listeners)),
+        let router = match same_listeners.filter(|last| last.items.hosts.ptr_eq(&items.hosts)) {
+            Some(last) => Arc::clone(&last.snapshot.router),
             None => {
                 let hosts =
                     items.hosts.iter().filter_map(|(key, item)| Some((key, item.parsed.as_ref().ok()?)));
-                (Arc::new(Router::new(listeners, hosts)), Arc::new(listeners_with_routes(&items)))
+                Arc::new(Router::new(listeners, hosts))
             }
         };
         let last_snapshot = last.as_ref().map(|last| &*last.snapshot);
+        let (ports, client_validations) = match same_listeners {
+            Some(last) => (last.snapshot.ports.clone(), last.snapshot.client_validations.clone()),
+            None => (port_protocols(listeners), client_validations(listeners, last_snapshot)),
+        };
         let same_keys = last.as_ref().is_some_and(|last| last.items.certificates.ptr_eq(&items.certificates));
         let tls = match same_listeners.filter(|_| same_keys) {
             Some(last) => last.snapshot.tls.clone(),
@@ -76,17 +78,13 @@ impl SnapshotBuilder {
         let snapshot = Arc::new(IngressSnapshot {
             service,
             router,
-            routed_listeners,
             request_limiter: request_limiter(&gateway.settings, last_snapshot),
             settings: gateway.settings.clone(),
             trusted: gateway.trusted.clone(),
-            ports: listeners
-                .iter()
-                .map(|listener| (listener.port, PortProtocol::of(listener.protocol)))
-                .collect(),
+            ports,
             listeners: Arc::clone(listeners),
             tls,
-            client_validations: client_validations(listeners, last_snapshot),
+            client_validations,
             backends,
             rate_limit: items.rate_limit(),
         });
@@ -105,11 +103,7 @@ impl SnapshotBuilder {
             item.service.routing.as_ref().map(|routing| self.routing(routing, last.map(|last| &last.ports)));
         let mut ports = BTreeMap::new();
         for (port, endpoints) in &item.service.ports {
-            let mut choices =
-                self.endpoint_choices(ServicePort { cluster, service, port: port.port }, endpoints);
-            if let Some(last) = last.and_then(|last| last.ports.get(&port.port)) {
-                keep_plaintext_pools(&mut choices, last);
-            }
+            let choices = self.endpoint_choices(ServicePort { cluster, service, port: port.port }, endpoints);
             let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
             outbound.request_protocol = RequestProtocol::of(port);
             outbound.health =
@@ -126,12 +120,6 @@ impl SnapshotBuilder {
     }
 }
 
-fn listeners_with_routes(items: &IngressItems) -> BTreeSet<String> {
-    let routed =
-        items.hosts.iter().filter(|(_, item)| item.parsed.as_ref().is_ok_and(|tables| !tables.is_empty()));
-    routed.map(|(key, _)| key.listener.clone()).collect()
-}
-
 /// Allows as many requests as connections, but at least all the streams of one connection.
 fn request_limiter(settings: &IngressSettings, last: Option<&IngressSnapshot>) -> Arc<RequestLimiter> {
     let limits = |of: &IngressSettings| {
@@ -144,11 +132,15 @@ fn request_limiter(settings: &IngressSettings, last: Option<&IngressSnapshot>) -
     }
 }
 
+fn port_protocols(listeners: &[Listener]) -> OrdMap<u16, PortProtocol> {
+    listeners.iter().map(|listener| (listener.port, PortProtocol::of(listener.protocol))).collect()
+}
+
 fn client_validations(
     listeners: &[Listener],
     last: Option<&IngressSnapshot>,
-) -> BTreeMap<String, Arc<ClientValidation>> {
-    let mut all = BTreeMap::new();
+) -> OrdMap<String, Arc<ClientValidation>> {
+    let mut all = OrdMap::new();
     for listener in listeners {
         let Some(validation) = &listener.client_validation else { continue };
         let shared = match last.and_then(|last| last.client_validations.get(&listener.name)) {
@@ -158,21 +150,6 @@ fn client_validations(
         all.insert(listener.name.clone(), shared);
     }
     all
-}
-
-/// Keeps the connection pool of each pod without a sidecar that the port still has. The builder caches only pools with mTLS.
-fn keep_plaintext_pools(choices: &mut [Arc<UpstreamChoice>], last: &OutboundPort) {
-    let pod = |choice: &UpstreamChoice| match choice.via {
-        UpstreamRoute::Plaintext(address) => Some((address, choice.affinity_hash)),
-        _ => None,
-    };
-    let dials: BTreeMap<_, _> =
-        last.choices.iter().filter_map(|choice| Some((pod(choice)?, &choice.dial))).collect();
-    for choice in choices {
-        if let Some(dial) = pod(choice).and_then(|pod| dials.get(&pod)) {
-            Arc::make_mut(choice).dial.clone_from(dial);
-        }
-    }
 }
 
 /// The TLS configuration of each listener that can complete a handshake. An unchanged one keeps its session tickets valid.

@@ -1,7 +1,7 @@
 //! Builds the configuration of a meshed pod: its own ports, local Services and pods, and the pod addresses of imports.
 
 use super::routing::RoutingBuilder;
-use super::{OutboundItem, SnapshotBuilder, TargetItem};
+use super::{OutboundItem, PoolPeer, SnapshotBuilder, TargetItem};
 use crate::authz::CallerFilter;
 use crate::config::app_protocol::{self, AppProtocol};
 use crate::config::items::local::{
@@ -168,7 +168,8 @@ impl SnapshotBuilder {
                 Arc::new(outbound)
             };
             if !is_meshed {
-                let (via, dial) = (UpstreamRoute::ClusterIp(cluster_ip), Ok(plaintext_dial(cluster_ip)));
+                let (via, dial) =
+                    (UpstreamRoute::ClusterIp(cluster_ip), Ok(self.plaintext_dial(of, cluster_ip, None)));
                 let last = self.local_choice(of, FailoverPriority::Last, (via, dial), 0);
                 let choices = choices.iter().cloned().chain([last]).collect();
                 ports_without_agent.insert(port.port, outbound(choices));
@@ -251,7 +252,9 @@ impl SnapshotBuilder {
             Some(meshed) => {
                 (UpstreamRoute::Pod(application), self.sidecar_dial(of.cluster, application, meshed))
             }
-            None => (UpstreamRoute::Plaintext(application), Ok(plaintext_dial(application))),
+            None => {
+                (UpstreamRoute::Plaintext(application), Ok(self.plaintext_dial(of, application, pod_hash)))
+            }
         };
         // Leave the port out, so that a client reaches the same pod at every port of the Service.
         let affinity_hash = pod_hash.unwrap_or_else(|| stable_hash(application.ip().to_string().as_bytes()));
@@ -279,6 +282,13 @@ impl SnapshotBuilder {
             health,
             affinity_hash,
         })
+    }
+
+    fn plaintext_dial(&mut self, of: ServicePort<'_>, to: SocketAddr, pod_hash: Option<u64>) -> DialConfig {
+        let address = GatewayAddress { host: GatewayHost::Ip(to.ip()), port: to.port() };
+        let peer = PoolPeer::Plaintext { service: of.service.clone(), port: of.port, pod_hash };
+        let pool = self.pool((address.clone(), peer), None, &UpstreamRoute::Plaintext(to));
+        DialConfig { address, mtls: None, cluster_removed: CancellationToken::new(), pool }
     }
 
     fn sidecar_dial(
@@ -339,14 +349,5 @@ impl SnapshotBuilder {
         {
             self.by_endpoint_address.entry(*address).or_default().insert(service.clone());
         }
-    }
-}
-
-fn plaintext_dial(to: SocketAddr) -> DialConfig {
-    DialConfig {
-        address: GatewayAddress { host: GatewayHost::Ip(to.ip()), port: to.port() },
-        mtls: None,
-        cluster_removed: CancellationToken::new(),
-        pool: Arc::default(),
     }
 }

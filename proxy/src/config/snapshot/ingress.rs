@@ -11,7 +11,7 @@ use sealane_http::RequestLimiter;
 use sealane_ingress::config::{ClientValidation, Listener, ListenerProtocol};
 use sealane_ingress::router::Router;
 use sealane_ingress::settings::IngressSettings;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,8 +23,6 @@ pub(crate) struct IngressSnapshot {
     pub(crate) service: ServiceKey,
     /// The listeners and their routes. The pointer changes only with them.
     pub(crate) router: Arc<Router>,
-    /// The names of the listeners that have a route.
-    pub(crate) routed_listeners: Arc<BTreeSet<String>>,
     pub(crate) settings: IngressSettings,
     /// Counts the requests in flight. The pointer changes only with its limits.
     pub(crate) request_limiter: Arc<RequestLimiter>,
@@ -36,7 +34,7 @@ pub(crate) struct IngressSnapshot {
     /// The TLS configuration of each listener that has a certificate, by the listener's name.
     pub(crate) tls: OrdMap<String, Arc<ListenerTls>>,
     /// The checks of client certificates, by the listener's name. An unchanged one keeps its pointer, so comparing is cheap.
-    pub(crate) client_validations: BTreeMap<String, Arc<ClientValidation>>,
+    pub(crate) client_validations: OrdMap<String, Arc<ClientValidation>>,
     /// The Services of the Gateway's own cluster that its routes name.
     pub(crate) backends: OrdMap<ServiceKey, Arc<IngressBackend>>,
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
@@ -50,12 +48,8 @@ impl IngressSnapshot {
 
     /// Whether a listener has the certificate that it needs.
     pub(crate) fn can_serve(&self, listener: &Listener) -> bool {
-        !terminates_tls(listener) || self.tls.contains_key(&listener.name)
+        !listener.protocol.terminates_tls() || self.tls.contains_key(&listener.name)
     }
-}
-
-pub(crate) fn terminates_tls(listener: &Listener) -> bool {
-    matches!(listener.protocol, ListenerProtocol::Https | ListenerProtocol::TlsTerminate)
 }
 
 /// What the connections to a port begin with. All listeners of a port agree on it.
