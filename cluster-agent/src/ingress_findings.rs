@@ -20,6 +20,7 @@ use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_runtime::watch_ext::next_change;
 use sealane_trust::clock::{self, rfc3339};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,7 +248,7 @@ fn invalid_backends(translation: &Translation) -> BTreeMap<String, ServiceKey> {
 
 /// The findings about the routes of Gateways.
 pub(crate) fn route_findings(translation: &Translation) -> BTreeSet<ConfigFinding> {
-    let (mut findings, backends) = (BTreeSet::new(), invalid_backends(translation));
+    let (mut findings, backends) = (BTreeSet::new(), LazyCell::new(|| invalid_backends(translation)));
     for (key, status) in &translation.routes {
         for parent in &status.parents {
             let Some(fault) = parent.conditions.iter().find(|condition| condition.is_problem()) else {

@@ -1,20 +1,16 @@
-//! Attaches routes to the listeners of one Gateway, and merges them into virtual hosts.
+//! Attaches routes to the listeners of one Gateway.
 //!
 //! Invariant: routes are attached oldest first, so a new route never displaces an older one at a limit.
 
 use crate::gateway::{ListenerOwner, ResolvedGateway};
 use crate::listener::ResolvedListener;
-use crate::output::reuse;
 use crate::reason::{ACCEPTED, Cause, Reason};
 use crate::references::Resolver;
 use crate::resolved_route::{ResolvedRoute, Usage};
-use sealane_ingress::config::{VirtualHost, VirtualHostKey};
 use sealane_ingress::hostname::HostPattern;
 use sealane_route::compile::RouteCondition;
-use sealane_route::kind::ObjectKind;
-use sealane_route::object::{GatewayParentRef, ObjectKey, Target};
-use sealane_route::table::PortRoutes;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use sealane_route::object::{GatewayParentRef, ObjectKey};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// An accepted reference from a route to a parent.
@@ -25,34 +21,25 @@ pub(crate) struct AcceptedParentRef {
 }
 
 #[derive(Default)]
-struct HostRoutes<'a> {
-    routes: Vec<&'a Arc<ResolvedRoute>>,
+pub(crate) struct HostRoutes<'a> {
+    pub(crate) routes: Vec<&'a Arc<ResolvedRoute>>,
     usage: Usage,
 }
 
 #[derive(Default)]
-struct ListenerRoutes<'a> {
-    hosts: HashMap<&'a HostPattern, HostRoutes<'a>>,
-    routes: Vec<&'a Arc<ResolvedRoute>>,
+pub(crate) struct ListenerRoutes<'a> {
+    pub(crate) hosts: HashMap<&'a HostPattern, HostRoutes<'a>>,
+    pub(crate) routes: Vec<&'a Arc<ResolvedRoute>>,
     /// Whether `allowedRoutes` admits a namespace.
     admitted: BTreeMap<&'a str, bool>,
 }
 
-/// A virtual host with the routes that it was built from.
-#[derive(Debug)]
-pub(crate) struct CachedHost {
-    routes: Vec<Arc<ResolvedRoute>>,
-    pub(crate) host: Arc<VirtualHost>,
-}
-
-pub(crate) type HostCache = HashMap<VirtualHostKey, CachedHost>;
-
-/// The routes of one Gateway.
+/// The routes that one translation attaches to one Gateway.
 pub(crate) struct GatewayRoutes<'a> {
     resolver: Resolver<'a>,
     pub(crate) gateway: &'a ResolvedGateway<'a>,
     /// In the order of [`ResolvedGateway::listeners`].
-    listeners: Vec<ListenerRoutes<'a>>,
+    pub(crate) listeners: Vec<ListenerRoutes<'a>>,
 }
 
 fn intersects(listener: &ResolvedListener<'_>, hostname: &HostPattern) -> bool {
@@ -156,50 +143,5 @@ impl<'a> GatewayRoutes<'a> {
             }
         }
         Ok(AcceptedParentRef { shadowed_by })
-    }
-
-    pub(crate) fn attached_routes(&self, listener: usize) -> u32 {
-        u32::try_from(self.listeners[listener].routes.len()).unwrap_or(u32::MAX)
-    }
-
-    pub(crate) fn backends(&self) -> BTreeSet<Target> {
-        let routes = self.listeners.iter().flat_map(|listener| &listener.routes);
-        let distinct: HashSet<&Target> = routes.flat_map(|route| route.valid_backends()).collect();
-        distinct.into_iter().cloned().collect()
-    }
-
-    /// Builds the virtual hosts whose routes differ from those in `previous`, and reuses the others.
-    pub(crate) fn virtual_hosts(&self, mut previous: HostCache) -> HostCache {
-        let mut hosts = HostCache::with_capacity(previous.len());
-        for (listener, attached) in self.gateway.listeners.iter().zip(&self.listeners) {
-            let Some(config) = &listener.config else { continue };
-            for (&hostname, HostRoutes { routes, .. }) in &attached.hosts {
-                let key = VirtualHostKey { listener: config.name.clone(), hostname: hostname.clone() };
-                let cached = match previous.remove(&key) {
-                    Some(old)
-                        if old.routes.iter().map(Arc::as_ptr).eq(routes.iter().copied().map(Arc::as_ptr)) =>
-                    {
-                        old
-                    }
-                    old => CachedHost {
-                        routes: routes.iter().copied().cloned().collect(),
-                        host: reuse(old.as_ref().map(|old| &old.host), virtual_host(key.clone(), routes)),
-                    },
-                };
-                hosts.insert(key, cached);
-            }
-        }
-        hosts
-    }
-}
-
-fn virtual_host(key: VirtualHostKey, routes: &[&Arc<ResolvedRoute>]) -> VirtualHost {
-    let table = |kind: ObjectKind| {
-        let of_kind = routes.iter().filter(|route| route.object.meta.key.kind == kind);
-        PortRoutes { kind, rules: of_kind.flat_map(|route| &route.rules).cloned().collect() }
-    };
-    VirtualHost {
-        key,
-        tables: ObjectKind::ALL.into_iter().map(table).filter(|table| !table.rules.is_empty()).collect(),
     }
 }

@@ -2,7 +2,7 @@
 
 use sealane_core::model::service::Port;
 use sealane_core::name::Namespace;
-use sealane_route::object::{RoutingObject, Target};
+use sealane_route::object::{ObjectKey, RoutingObject, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -99,6 +99,9 @@ pub struct CrossNamespaceRef<'a> {
     /// Its namespace and name.
     pub to: &'a ObjectName,
 }
+
+/// The new version of each changed route; `None` for a deleted one.
+pub type RouteChanges = BTreeMap<ObjectKey, Option<Arc<RoutingObject>>>;
 
 /// What the agent knows about its cluster and its imports.
 pub trait ClusterFacts {

@@ -7,6 +7,7 @@ mod backend_tls;
 mod conflicts;
 mod features;
 mod gateway;
+mod gateway_cache;
 pub mod inputs;
 pub mod label_selector;
 mod listener;

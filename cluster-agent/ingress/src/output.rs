@@ -1,6 +1,7 @@
 //! The result of a translation. A part that has not changed keeps its pointer, so that comparing two results is cheap.
 
 use crate::inputs::{IngressKind, ObjectName};
+use imbl::OrdMap;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use sealane_core::name::ServiceKey;
 use sealane_ingress::config::{BackendTls, GatewayConfig, VirtualHost, VirtualHostKey};
@@ -22,7 +23,7 @@ pub struct Translation {
     /// The status of GatewayClasses, Gateways, ListenerSets and BackendTLSPolicies.
     pub statuses: BTreeMap<(IngressKind, ObjectName), Arc<ObjectStatus>>,
     /// The status of routes, for those of their parents that are Sealane's Gateways or ListenerSets.
-    pub routes: BTreeMap<ObjectKey, Arc<RouteStatus>>,
+    pub routes: OrdMap<ObjectKey, Arc<RouteStatus>>,
 }
 
 /// One Gateway.
@@ -31,7 +32,7 @@ pub struct TranslatedGateway {
     /// The listeners and settings.
     pub config: Arc<GatewayConfig>,
     /// The routes.
-    pub virtual_hosts: BTreeMap<VirtualHostKey, Arc<VirtualHost>>,
+    pub virtual_hosts: OrdMap<VirtualHostKey, Arc<VirtualHost>>,
     /// The certificates that `config` and `backend_tls` name, by their Secret's namespace/name.
     pub certificates: BTreeMap<String, Arc<Certificate>>,
     /// The backends and mirrors of all routes.

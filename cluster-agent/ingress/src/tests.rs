@@ -16,6 +16,7 @@ use sealane_route::compile::RouteCondition;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, ObjectMetadata, RoutingObject, Target};
 use serde_json::{Value, json};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ struct Facts {
     /// Each as `KIND NAMESPACE to KIND NAMESPACE/NAME`.
     grants: Vec<&'static str>,
     ports: Vec<Port>,
+    port_lookups: Cell<usize>,
 }
 
 impl ClusterFacts for Facts {
@@ -46,6 +48,7 @@ impl ClusterFacts for Facts {
     }
 
     fn ports(&self, backend: &Target) -> Option<&[Port]> {
+        self.port_lookups.set(self.port_lookups.get() + 1);
         backend.service.name.as_str().starts_with("cart").then_some(self.ports.as_slice())
     }
 }
@@ -131,6 +134,11 @@ impl Cluster {
 
     fn translate(&mut self) -> Translation {
         self.translator.translate(&self.objects, &self.facts, &self.options)
+    }
+
+    fn translate_route(&mut self, key: &ObjectKey) -> Translation {
+        let changes = [(key.clone(), self.facts.routes.get(key).cloned())].into();
+        self.translator.translate_routes(&self.objects, &self.facts, &self.options, &changes)
     }
 
     fn gateway(&mut self) -> Arc<TranslatedGateway> {

@@ -1,14 +1,15 @@
 //! The steps of a translation: classes, Gateways with their listeners, routes, and BackendTLSPolicies.
 
-use crate::attachment::{GatewayRoutes, HostCache};
+use crate::attachment::GatewayRoutes;
 use crate::backend_tls::BackendTlsPolicies;
 use crate::gateway::{ClassDefaults, GatewaySource, ResolvedGateway, Workload};
-use crate::inputs::{ClusterFacts, IngressKind, IngressOptions, ObjectName};
+use crate::gateway_cache::GatewayCache;
+use crate::inputs::{ClusterFacts, IngressKind, IngressOptions, ObjectName, RouteChanges};
 use crate::objects::{Content, IngressObject, IngressObjects};
 use crate::output::{ObjectStatus, TranslatedGateway, Translation, reuse};
 use crate::reason::{ACCEPTED, Reason, condition};
 use crate::references::Resolver;
-use crate::route_cache::{ParentIndex, RouteCache};
+use crate::route_cache::{ParentIndex, RouteCache, RouteContext, Scope};
 use sealane_ingress::config::GatewayConfig;
 use std::collections::{BTreeMap, HashMap};
 use std::mem::take;
@@ -22,7 +23,7 @@ const DEFAULT_CLASS: &str = "sealane";
 pub struct Translator {
     last_valid: IngressObjects,
     routes: RouteCache,
-    hosts: HashMap<ObjectName, HostCache>,
+    caches: HashMap<ObjectName, GatewayCache>,
     gateways: BTreeMap<ObjectName, Arc<TranslatedGateway>>,
     statuses: BTreeMap<(IngressKind, ObjectName), Arc<ObjectStatus>>,
 }
@@ -36,25 +37,51 @@ impl Translator {
         options: &IngressOptions,
     ) -> Translation {
         self.last_valid = objects.with_last_valid(&self.last_valid);
+        self.run(objects, facts, options, None)
+    }
+
+    /// Like [`Self::translate`], if nothing but these routes has changed since the last translation. It reads only the routes
+    /// that share host names with them.
+    pub fn translate_routes(
+        &mut self,
+        objects: &IngressObjects,
+        facts: &impl ClusterFacts,
+        options: &IngressOptions,
+        changes: &RouteChanges,
+    ) -> Translation {
+        self.run(objects, facts, options, Some(changes))
+    }
+
+    fn run(
+        &mut self,
+        objects: &IngressObjects,
+        facts: &dyn ClusterFacts,
+        options: &IngressOptions,
+        changes: Option<&RouteChanges>,
+    ) -> Translation {
         let resolver = Resolver { objects, last_valid: &self.last_valid, facts, options };
-        let (previous, mut previous_hosts) = (take(&mut self.gateways), take(&mut self.hosts));
+        let (previous, mut caches) = (take(&mut self.gateways), take(&mut self.caches));
         let resolved = resolve_gateways(resolver, &previous);
         let parents = ParentIndex::new(&resolved);
         let policies = BackendTlsPolicies::new(resolver);
-        self.routes.refresh(facts, &policies, &parents);
+        let context = RouteContext { facts, policies: &policies, parents: &parents };
+        let (scope, routes) = match changes {
+            Some(changes) => self.routes.apply(changes, context),
+            None => (Scope::All, self.routes.refresh_all(context)),
+        };
         let mut attached: Vec<_> =
             resolved.iter().map(|gateway| GatewayRoutes::new(resolver, gateway)).collect();
-        let routes = self.routes.attach(&parents, &mut attached);
+        self.routes.attach(&routes, &parents, &mut attached);
         let mut statuses = class_statuses(resolver);
         for attached in &attached {
             let (gateway, name) = (attached.gateway, &attached.gateway.object.name);
+            let cache = self.caches.entry(name.clone()).or_insert(caches.remove(name).unwrap_or_default());
+            cache.update(attached, &scope);
             let owners = gateway.owners.iter().map(|owner| owner.object);
-            statuses.extend(owners.zip(gateway.statuses(|listener| attached.attached_routes(listener))));
+            statuses.extend(owners.zip(gateway.statuses(|listener| cache.attached_routes(listener))));
             let Some(workload) = &gateway.workload else { continue };
-            let hosts = attached.virtual_hosts(previous_hosts.remove(name).unwrap_or_default());
             self.gateways
-                .insert(name.clone(), assemble(attached, workload, &hosts, &policies, previous.get(name)));
-            self.hosts.insert(name.clone(), hosts);
+                .insert(name.clone(), assemble(gateway, workload, cache, &policies, previous.get(name)));
         }
         statuses.extend(policies.statuses(&self.gateways));
         let previous_statuses = take(&mut self.statuses);
@@ -63,7 +90,11 @@ impl Translator {
             let status = reuse(previous_statuses.get(&key), status);
             self.statuses.insert(key, status);
         }
-        Translation { gateways: self.gateways.clone(), statuses: self.statuses.clone(), routes }
+        Translation {
+            gateways: self.gateways.clone(),
+            statuses: self.statuses.clone(),
+            routes: self.routes.statuses.clone(),
+        }
     }
 }
 
@@ -157,13 +188,13 @@ fn resolve_gateways<'a>(
 }
 
 fn assemble(
-    routes: &GatewayRoutes<'_>,
+    gateway: &ResolvedGateway<'_>,
     workload: &Workload,
-    hosts: &HostCache,
+    cache: &GatewayCache,
     policies: &BackendTlsPolicies<'_>,
     previous: Option<&Arc<TranslatedGateway>>,
 ) -> Arc<TranslatedGateway> {
-    let ResolvedGateway { listeners, client_certificate, .. } = routes.gateway;
+    let ResolvedGateway { listeners, client_certificate, .. } = gateway;
     let config = GatewayConfig {
         listeners: listeners.iter().filter_map(|listener| listener.config.clone()).collect(),
         settings: workload.settings.clone(),
@@ -174,10 +205,10 @@ fn assemble(
         let old = previous.and_then(|old| old.certificates.get(name)).filter(|old| *old == certificate);
         (name.clone(), Arc::clone(old.unwrap_or(certificate)))
     });
-    let backends = routes.backends();
+    let backends = cache.backends();
     let gateway = TranslatedGateway {
         config: reuse(previous.map(|old| &old.config), config),
-        virtual_hosts: hosts.iter().map(|(key, cached)| (key.clone(), Arc::clone(&cached.host))).collect(),
+        virtual_hosts: cache.virtual_hosts.clone(),
         certificates: certificates.collect(),
         backend_tls: policies.for_backends(&backends, client_certificate.names.first()),
         backends,

@@ -42,7 +42,7 @@ impl IngressState {
     /// Whether the translation has all changes up to `versions`.
     #[must_use]
     pub fn includes(&self, versions: IngressVersions) -> bool {
-        self.versions.inputs >= versions.inputs
+        self.versions.inputs >= versions.inputs && self.versions.routes >= versions.routes
     }
 
     /// Why a Gateway's translation must not be sent to its proxies.

@@ -90,8 +90,8 @@ fn a_full_host_refuses_only_its_newer_routes() {
 
 #[test]
 fn one_change_among_5000_routes_rebuilds_one_host_and_one_status() {
-    fn rebuilt<K: Ord, V>(old: &BTreeMap<K, Arc<V>>, new: &BTreeMap<K, Arc<V>>) -> usize {
-        new.iter().filter(|(key, value)| !Arc::ptr_eq(&old[*key], value)).count()
+    fn rebuilt<'a, K, V: 'a, M: IntoIterator<Item = (K, &'a Arc<V>)>>(old: M, new: M) -> usize {
+        old.into_iter().zip(new).filter(|(old, new)| !Arc::ptr_eq(old.1, new.1)).count()
     }
     let mut cluster = Cluster::new(HTTP, "");
     for n in 0..5_000 {
@@ -103,12 +103,40 @@ fn one_change_among_5000_routes_rebuilds_one_host_and_one_status() {
     }
     let before = cluster.translate();
     assert_eq!(rebuilt(&before.gateways, &cluster.translate().gateways), 0);
-    cluster.set_route(HttpRoute, "r7", "hostnames: [h7.test]");
-    let after = cluster.translate();
+    let changed = cluster.set_route(HttpRoute, "r7", "hostnames: [h7.test]");
+    cluster.facts.port_lookups.set(0);
+    let after = cluster.translate_route(&changed);
+    assert_eq!(cluster.facts.port_lookups.get(), 0, "no other route is resolved again");
     let [old, new] = [&before, &after].map(|translation| &translation.gateways[&name("public")]);
     assert_eq!((new.virtual_hosts.len(), rebuilt(&old.virtual_hosts, &new.virtual_hosts)), (1_000, 1));
     assert_eq!((rebuilt(&before.routes, &after.routes), rebuilt(&before.statuses, &after.statuses)), (1, 0));
     assert!(Arc::ptr_eq(&old.config, &new.config));
     cluster.translator = Translator::default();
     assert!(cluster.translate() == after, "the caches must not change the result");
+}
+
+#[test]
+fn translating_a_changed_route_equals_translating_all() {
+    let others = "{name: b, port: 81, protocol: HTTP, hostname: h1.test}, {name: c, port: 82, protocol: TLS, tls: {mode: Passthrough}}";
+    let mut cluster = Cluster::new(&format!("{HTTP}, {others}"), "");
+    cluster.translate();
+    // Two routes with these matches exceed the limit of a host name.
+    let many = format!("matches: [{}],", ["{}"; 1_025].join(","));
+    for step in 0..150_u8 {
+        let [kind, route, first, second, backend, variant, ..] = sealane_trust::sha256(&[step]);
+        let kind = if kind % 3 == 1 { TlsRoute } else { HttpRoute };
+        let parent = if variant % 8 == 1 { "foreign" } else { "public" };
+        let matches = if variant % 8 > 5 && kind == HttpRoute { many.as_str() } else { "" };
+        let [route, first, second, backend] = [route % 5, first % 8, second % 8, backend % 4];
+        let spec = format!(
+            "parentRefs: [{{name: {parent}}}], hostnames: [h{first}.test, h{second}.test], \
+             rules: [{{{matches} backendRefs: [{{name: cart{backend}, port: 80}}]}}]"
+        );
+        let key = cluster.set_route(kind, &format!("r{route}"), &spec);
+        if variant % 8 == 2 {
+            cluster.facts.routes.remove(&key);
+        }
+        let expected = Translator::default().translate(&cluster.objects, &cluster.facts, &cluster.options);
+        assert!(cluster.translate_route(&key) == expected, "step {step}");
+    }
 }

@@ -32,8 +32,10 @@ pub enum IngressSync {
 /// Counters that grow with the changes of an [`IngressIndex`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IngressVersions {
-    /// Of all that a translation reads.
+    /// Of all that a translation reads, except for the routes.
     pub(crate) inputs: u64,
+    /// Of the routes, without their status.
+    pub(crate) routes: u64,
     /// Of the objects with their stored status.
     pub(crate) stored: u64,
     endpoints: u64,
@@ -117,7 +119,7 @@ impl IngressIndex {
             (Some(old), Some(new)) if old == new.object => new.object = old,
             (old, new) => {
                 self.index_backends(key, old.as_deref(), new.as_ref().map(|new| &*new.object));
-                self.invalidate();
+                self.versions.routes += 1;
             }
         }
         self.versions.stored += u64::from(shared_map::set(&mut self.routes, key, new));

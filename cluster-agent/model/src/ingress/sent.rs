@@ -72,10 +72,12 @@ impl SentIngress {
         let caller = Caller::of_sidecar(index, own, &self.pod);
         let mut stale = self.take_stale_backends(index, routes, &caller);
         if !Arc::ptr_eq(&old, &new) {
-            delta
-                .virtual_hosts
-                .extend(upserts(&old.virtual_hosts, &new.virtual_hosts).map(|(_, host)| json(&**host)));
-            delta.deleted_virtual_hosts.extend(deletes(&old.virtual_hosts, &new.virtual_hosts).map(json));
+            for key in shared_map::changed(&old.virtual_hosts, &new.virtual_hosts) {
+                match new.virtual_hosts.get(key) {
+                    Some(host) => delta.virtual_hosts.push(json(&**host)),
+                    None => delta.deleted_virtual_hosts.push(json(key)),
+                }
+            }
             let certificates = upserts(&old.certificates, &new.certificates);
             delta.certificates.extend(certificates.map(|(name, content)| certificate(name, content)));
             delta.deleted_certificates.extend(deletes(&old.certificates, &new.certificates).cloned());
@@ -144,7 +146,7 @@ impl SentIngress {
 fn empty_gateway() -> Arc<TranslatedGateway> {
     Arc::new(TranslatedGateway {
         config: Arc::default(),
-        virtual_hosts: BTreeMap::new(),
+        virtual_hosts: OrdMap::new(),
         certificates: BTreeMap::new(),
         backends: BTreeSet::new(),
         backend_tls: BTreeMap::new(),

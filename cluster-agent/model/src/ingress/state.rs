@@ -6,7 +6,7 @@ use crate::ingress_state::IngressState;
 use crate::proxy_config::SharedProxyConfig;
 use crate::shared_map;
 use sealane_agent_ingress::Translator;
-use sealane_agent_ingress::inputs::IngressOptions;
+use sealane_agent_ingress::inputs::{IngressOptions, RouteChanges};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -39,16 +39,19 @@ impl IngressStateBuilder {
         let old_imports = std::mem::replace(&mut self.imports, imports.clone());
         let old = std::mem::replace(&mut self.versions, ingress.versions());
         let has_same_ports = |service| import_ports(&old_imports, service) == import_ports(imports, service);
-        let is_current = old.inputs == self.versions.inputs
+        let has_same_inputs = old.inputs == self.versions.inputs
             && shared_map::changed(&old_imports, imports).all(has_same_ports);
-        let translation = match self.last.as_ref().filter(|_| is_current) {
+        let facts = IndexFacts { index, imports, assumed: &[] };
+        let translation = match self.last.as_ref().filter(|_| has_same_inputs) {
+            Some(last) if old.routes != self.versions.routes => {
+                let changes: RouteChanges = shared_map::changed(&last.routes, &ingress.routes)
+                    .map(|key| (key.clone(), ingress.routes.get(key).map(|route| Arc::clone(&route.object))))
+                    .collect();
+                self.translator.translate_routes(&ingress.objects, &facts, &self.options, &changes)
+            }
             Some(_) if old.stored == self.versions.stored => return None,
             Some(last) => last.translation.clone(),
-            None => self.translator.translate(
-                &ingress.objects,
-                &IndexFacts { index, imports, assumed: &[] },
-                &self.options,
-            ),
+            None => self.translator.translate(&ingress.objects, &facts, &self.options),
         };
         let (objects, routes, options) =
             (ingress.objects.clone(), ingress.routes.clone(), self.options.clone());

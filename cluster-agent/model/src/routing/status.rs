@@ -122,10 +122,9 @@ impl RouteStatuses {
         match (&before.ingress, &self.ingress) {
             (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
             (Some(old), Some(new)) => {
-                let differs =
-                    |key: &&ObjectKey| old.translation.routes.get(*key) != new.translation.routes.get(*key);
                 changed.extend(shared_map::changed(&old.routes, &new.routes).cloned());
-                changed.extend(new.routes.keys().filter(differs).cloned());
+                changed
+                    .extend(shared_map::changed(&old.translation.routes, &new.translation.routes).cloned());
             }
             (old, new) => {
                 changed.extend(old.iter().chain(new).flat_map(|state| state.routes.keys()).cloned())
