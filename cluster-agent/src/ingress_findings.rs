@@ -190,6 +190,9 @@ fn status_findings(kind: IngressKind, name: &ObjectName, status: &ObjectStatus) 
             .any(|condition| condition.kind == "Programmed" && condition.is_true)
         {
             true => "the listener keeps serving with what is valid",
+            false if listener.has_only_invalid_secrets => {
+                "only proxies that still have an earlier certificate can serve the listener"
+            }
             false => "the listener's clients cannot connect",
         };
         let name = &listener.name;

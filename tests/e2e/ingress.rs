@@ -102,6 +102,17 @@ fn a_gateway_follows_its_routes_and_certificates() {
         gateway.run_proxy(&east, &[]).await?;
         ensure!(responder(&mut gateway.connect().await?).await? == "west/cart-v2", "without the agent");
 
+        east.start_agent().await?;
+        wait_for_output(&federation, &["status"], "only proxies that still have").await?;
+        gateway.connect().await.context("the certificate outlives a restart of the agent")?;
+
+        east.kill_agent();
+        let missing =
+            "  infrastructure: {parametersRef: {group: '', kind: ConfigMap, name: missing}}\n  listeners:";
+        east.apply(
+            "shop.public.gateway",
+            &ingress::gateway_and_route("cart").replace("  listeners:", missing),
+        )?;
         east.remove(ingress::SECRET_MANIFEST)?;
         let health = async || http::get(gateway.socket(HEALTH_PORT), &format!("/healthz?host={HOST}")).await;
         ensure!(health().await?.status == 200);

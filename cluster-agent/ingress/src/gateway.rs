@@ -52,6 +52,7 @@ pub(crate) struct GatewaySource<'a> {
 }
 
 /// How a Gateway's proxies run.
+#[derive(Default)]
 pub(crate) struct Workload {
     pub(crate) settings: IngressSettings,
     pub(crate) infrastructure: Infrastructure,
@@ -69,11 +70,12 @@ pub(crate) struct ListenerOwner<'a> {
 /// A Gateway without its routes.
 pub(crate) struct ResolvedGateway<'a> {
     pub(crate) object: &'a IngressObject,
-    spec: Option<&'a GatewaySpec>,
+    /// `None` if the Gateway may not run, or has no valid version.
+    pub(crate) spec: Option<&'a GatewaySpec>,
     /// The Gateway itself, and then its ListenerSets.
     pub(crate) owners: Vec<ListenerOwner<'a>>,
     pub(crate) listeners: Vec<ResolvedListener<'a>>,
-    /// `None` if the Gateway gets no proxies.
+    /// `None` if the Gateway gets no new proxies.
     pub(crate) workload: Option<Workload>,
     pub(crate) client_certificate: ResolvedCertificates,
 }
@@ -190,7 +192,7 @@ impl<'a> ResolvedGateway<'a> {
                     })
                 }
             };
-            self.spec = self.workload.is_some().then_some(&**spec);
+            self.spec = Some(&**spec);
             self.client_certificate =
                 resolver.certificates(self.object, spec.tls.backend.client_certificate_ref.as_slice());
         }
@@ -259,7 +261,9 @@ impl<'a> ResolvedGateway<'a> {
             .then(|| Reason::ListenersNotValid.because(format!("These listeners cannot serve: {failed}")));
         // A Gateway gets its address while it waits for a certificate, because the issuer may need that address.
         let is_usable = match is_gateway {
-            true => self.listeners.iter().any(|listener| listener.refusal.is_none()),
+            true => {
+                self.workload.is_some() && self.listeners.iter().any(|listener| listener.refusal.is_none())
+            }
             false => listeners.iter().any(|listener| listener.failure().is_none()),
         };
         let accepted = match (&owner.refusal, &invalid) {

@@ -197,6 +197,8 @@ impl<'a> ResolvedListener<'a> {
             name: self.spec.name.clone(),
             supported_kinds: self.kinds.clone(),
             attached_routes,
+            has_only_invalid_secrets: !self.certificates.is_empty()
+                && self.certificates.values().all(|certificate| **certificate == Certificate::Invalid),
             conditions,
         }
     }

@@ -20,6 +20,9 @@ pub use sealane_trust::web_certificate::CertifiedKey;
 pub struct Translation {
     /// The Gateways that get proxies.
     pub gateways: BTreeMap<ObjectName, Arc<TranslatedGateway>>,
+    /// The Gateways that have been refused since the agent started, although their `spec` can be read. They get no new proxies,
+    /// but those that already run get updates. Their settings and their infrastructure are unknown, and have default values here.
+    pub unprovisioned: BTreeMap<ObjectName, Arc<TranslatedGateway>>,
     /// The status of GatewayClasses, Gateways, ListenerSets and BackendTLSPolicies.
     pub statuses: BTreeMap<(IngressKind, ObjectName), Arc<ObjectStatus>>,
     /// The status of routes, for those of their parents that are Sealane's Gateways or ListenerSets.
@@ -103,6 +106,8 @@ pub struct ListenerStatus {
     pub supported_kinds: Vec<ObjectKind>,
     /// The number of its routes.
     pub attached_routes: u32,
+    /// Whether its Secrets exist, but the agent has seen no valid version of any. Running proxies may still have one.
+    pub has_only_invalid_secrets: bool,
     /// The conditions.
     pub conditions: Vec<RouteCondition>,
 }

@@ -72,16 +72,20 @@ impl Translator {
         let mut attached: Vec<_> =
             resolved.iter().map(|gateway| GatewayRoutes::new(resolver, gateway)).collect();
         self.routes.attach(&routes, &parents, &mut attached);
-        let mut statuses = class_statuses(resolver);
+        let (mut statuses, mut unprovisioned) = (class_statuses(resolver), BTreeMap::new());
         for attached in &attached {
             let (gateway, name) = (attached.gateway, &attached.gateway.object.name);
             let cache = self.caches.entry(name.clone()).or_insert(caches.remove(name).unwrap_or_default());
             cache.update(attached, &scope);
             let owners = gateway.owners.iter().map(|owner| owner.object);
             statuses.extend(owners.zip(gateway.statuses(|listener| cache.attached_routes(listener))));
-            let Some(workload) = &gateway.workload else { continue };
-            self.gateways
-                .insert(name.clone(), assemble(gateway, workload, cache, &policies, previous.get(name)));
+            if let Some(workload) = &gateway.workload {
+                self.gateways
+                    .insert(name.clone(), assemble(gateway, workload, cache, &policies, previous.get(name)));
+            } else if gateway.spec.is_some() {
+                unprovisioned
+                    .insert(name.clone(), assemble(gateway, &Workload::default(), cache, &policies, None));
+            }
         }
         statuses.extend(policies.statuses(&self.gateways));
         let previous_statuses = take(&mut self.statuses);
@@ -92,6 +96,7 @@ impl Translator {
         }
         Translation {
             gateways: self.gateways.clone(),
+            unprovisioned,
             statuses: self.statuses.clone(),
             routes: self.routes.statuses.clone(),
         }

@@ -33,7 +33,7 @@ pub enum GatewayUnavailable {
     /// Its certificates and parameters are unknown.
     #[error("the agent may not list the Secrets and ConfigMaps of the namespace {0}: restore its Role there")]
     Forbidden(Namespace),
-    /// It has been invalid since the agent started, so only its proxies can have its last valid version.
+    /// Its `spec` has been unreadable since the agent started, so only its proxies can have its last valid version.
     #[error("Gateway {0} is invalid: {1}")]
     Invalid(ObjectName, String),
 }
@@ -51,7 +51,9 @@ impl IngressState {
         if let Some(namespace) = self.forbidden.iter().find(|name| name.as_str() == gateway.namespace) {
             return Some(GatewayUnavailable::Forbidden(namespace.clone()));
         }
-        if self.translation.gateways.contains_key(gateway) {
+        if self.translation.gateways.contains_key(gateway)
+            || self.translation.unprovisioned.contains_key(gateway)
+        {
             return None;
         }
         let status = self.translation.statuses.get(&(IngressKind::Gateway, gateway.clone()))?;

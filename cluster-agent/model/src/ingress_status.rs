@@ -82,6 +82,7 @@ mod tests {
             name: "web".to_owned(),
             supported_kinds: Vec::new(),
             attached_routes: 1,
+            has_only_invalid_secrets: false,
             conditions: conditions.clone(),
         }];
         let status = ObjectStatus { generation: 2, conditions, listeners, ..ObjectStatus::default() };

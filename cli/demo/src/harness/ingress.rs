@@ -143,7 +143,9 @@ fn write_secret(cluster: &LabCluster) -> Result<CertificateDer<'static>> {
     cluster.apply(SECRET_MANIFEST, &manifest).map(|()| certificate)
 }
 
-fn gateway_and_route(service: &str) -> String {
+/// The manifest of the Gateway, with a route to the ServiceImport `shop/SERVICE`.
+#[must_use]
+pub fn gateway_and_route(service: &str) -> String {
     format!(
         "apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway

@@ -24,6 +24,7 @@ pub struct SentIngress {
     name: ObjectName,
     pod: PodKey,
     gateway: Arc<TranslatedGateway>,
+    keep_settings: bool,
     /// `None` before the first delta.
     caller: Option<Caller>,
     backends: BTreeMap<ServiceKey, wire::IngressBackend>,
@@ -41,6 +42,7 @@ impl SentIngress {
             name,
             pod,
             gateway: empty_gateway(),
+            keep_settings: false,
             caller: None,
             backends,
             endpoint_versions,
@@ -63,10 +65,15 @@ impl SentIngress {
         own: &LocalCluster,
         routes: &Arc<RouteTables>,
     ) -> Option<wire::IngressDelta> {
-        let new = translation.gateways.get(&self.name).cloned().unwrap_or_else(empty_gateway);
+        let unprovisioned = translation.unprovisioned.get(&self.name);
+        let new =
+            translation.gateways.get(&self.name).or(unprovisioned).cloned().unwrap_or_else(empty_gateway);
         let old = std::mem::replace(&mut self.gateway, new.clone());
         let mut delta = wire::IngressDelta::default();
-        if self.caller.is_none() || old.config != new.config {
+        if self.caller.is_none() || old.config != new.config || self.keep_settings != unprovisioned.is_some()
+        {
+            self.keep_settings = unprovisioned.is_some();
+            delta.keep_settings = self.keep_settings;
             delta.gateway = Some(json(&*new.config));
         }
         let caller = Caller::of_sidecar(index, own, &self.pod);

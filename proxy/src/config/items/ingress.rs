@@ -75,7 +75,10 @@ impl IngressItems {
         is_full: bool,
     ) -> Result<Self, InvalidMessage> {
         let gateway = match (delta.gateway, previous) {
-            (Some(message), _) => Arc::new(Item { parsed: gateway(&message)?, message }),
+            (Some(sent), _) => {
+                let message = if delta.keep_settings { with_settings_of(previous, &sent)? } else { sent };
+                Arc::new(Item { parsed: gateway(&message)?, message })
+            }
             (None, Some(previous)) => Arc::clone(&previous.gateway),
             (None, None) => return Err(InvalidMessage::new("ingress.gateway", "is missing")),
         };
@@ -165,6 +168,16 @@ fn json<T: DeserializeOwned>(bytes: &[u8], name: &str) -> Result<T, InvalidMessa
         .map_err(|error| InvalidMessage::new(name, format!("cannot be read, so upgrade the proxy: {error}")))
 }
 
+/// Replaces the settings in a Gateway's message with those in use. A proxy without listeners may have only defaults.
+fn with_settings_of(previous: Option<&IngressItems>, message: &[u8]) -> Result<Vec<u8>, InvalidMessage> {
+    let field = "ingress.gateway";
+    let in_use = previous.map(|items| &items.gateway.parsed).filter(|gateway| !gateway.listeners.is_empty());
+    let reason = "has no settings, because the Gateway is not accepted: `sealane status` shows why";
+    let settings = in_use.ok_or_else(|| InvalidMessage::new(field, reason))?.settings.clone();
+    serde_json::to_vec(&GatewayConfig { settings, ..json(message, field)? })
+        .map_err(|error| InvalidMessage::new(field, error.to_string()))
+}
+
 fn gateway(message: &[u8]) -> Result<GatewayItem, InvalidMessage> {
     let config: GatewayConfig = json(message, "ingress.gateway")?;
     let trusted: Result<_, _> =
@@ -185,4 +198,28 @@ fn backend(message: &wire::IngressBackend) -> Result<BackendItem, InvalidMessage
         service: local::service(message.service.clone().unwrap_or_default())?,
         tls: tls.collect::<Result<_, InvalidMessage>>()?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn delta(ports: &[u16], max_streams: u32, keep_settings: bool) -> wire::IngressDelta {
+        let listener = |port| json!({"name": "web", "port": port, "protocol": "Http", "hostname": "", "certificates": []});
+        let listeners = Vec::from_iter(ports.iter().map(listener));
+        let config = json!({"listeners": listeners, "settings": {"maxStreams": max_streams}});
+        wire::IngressDelta { gateway: Some(config.to_string().into()), keep_settings, ..Default::default() }
+    }
+
+    #[test]
+    fn kept_settings_are_saved_and_never_replaced_with_defaults() {
+        let first = |delta| IngressItems::merge(None, delta, true).unwrap();
+        let keep =
+            |previous: Option<&IngressItems>| IngressItems::merge(previous, delta(&[81], 100, true), true);
+        let restored = first(keep(Some(&first(delta(&[80], 7, false)))).unwrap().to_wire());
+        let gateway = &restored.gateway.parsed;
+        assert_eq!((gateway.listeners[0].port, gateway.settings.max_streams), (81, 7));
+        assert!(keep(None).is_err() && keep(Some(&first(delta(&[], 100, false)))).is_err());
+    }
 }

@@ -51,6 +51,7 @@ impl Stream {
         self.items.set_ingress_imports(self.gateway.imports());
         let (upserts, deletes) = self.items.next_delta(index, &own(), common);
         let mut parts = Vec::from_iter(delta.gateway.map(|_| "gateway".to_owned()));
+        parts.extend(delta.keep_settings.then(|| "keep settings".to_owned()));
         for host in delta.virtual_hosts {
             parts.push(serde_json::from_slice::<VirtualHost>(&host).unwrap().key.hostname.to_string());
         }
@@ -160,4 +161,22 @@ fn a_restarted_agent_withholds_an_invalid_gateway_but_not_a_deleted_one() {
         ["public", "gone"].map(|name| ObjectName { namespace: "shop".to_owned(), name: name.to_owned() });
     assert!(restarted.unavailable(&invalid).is_some());
     assert_eq!((running.unavailable(&invalid), restarted.unavailable(&deleted)), (None, None));
+}
+
+#[test]
+fn a_restarted_agent_updates_all_but_the_settings_while_the_parameters_are_missing() {
+    let mut cluster = Cluster::new();
+    let mut stream = Stream::open(&mut cluster);
+    let gateway = json!({"metadata": metadata("shop/public"), "spec": {
+        "gatewayClassName": "sealane", "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+        "infrastructure": {"parametersRef": {"group": "", "kind": "ConfigMap", "name": "own"}},
+    }});
+    cluster.put(IndexedObject::of_ingress(IngressKind::Gateway, &gateway).unwrap());
+    stream.builder = IngressStateBuilder::new(stream.state.take().unwrap().options.clone());
+    assert_eq!(stream.delta(&cluster), "gateway, keep settings");
+    gateway_route(&mut cluster, "web.test", "Service shop/web");
+    assert_eq!(stream.delta(&cluster), "web.test");
+    let parameters = json!({"metadata": metadata("shop/own"), "data": {"parameters.yaml": "replicas: 1"}});
+    cluster.put(IndexedObject::of_ingress(IngressKind::ConfigMap, &parameters).unwrap());
+    assert_eq!(stream.delta(&cluster), "gateway");
 }
