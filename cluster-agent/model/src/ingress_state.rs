@@ -7,14 +7,18 @@ use sealane_agent_ingress::inputs::{IngressKind, IngressOptions, ObjectName};
 use sealane_agent_ingress::objects::IngressObjects;
 use sealane_agent_ingress::output::Translation;
 use sealane_core::name::Namespace;
+use sealane_route::access::AccessTable;
 use sealane_route::object::ObjectKey;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A translation, with the objects that it was made from.
 #[derive(Debug, Clone)]
 pub struct IngressState {
     /// The Gateways' configuration, and the status that the objects should have.
     pub translation: Translation,
+    /// The AccessPolicies of each translated Gateway. They are read together with the routes, so that a route and a policy
+    /// that change together reach a proxy in the same delta.
+    pub access: BTreeMap<ObjectName, AccessTable>,
     /// Gateways and the other kinds that only they need.
     pub objects: IngressObjects,
     /// The routes that have a Gateway or a ListenerSet as a parent, or still have a status for one.

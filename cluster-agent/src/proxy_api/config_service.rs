@@ -411,7 +411,8 @@ impl ConfigService {
                 .flatten();
             let gateway_drain_s = *drain.borrow_and_update();
             let drain_changed = std::mem::replace(&mut sent_drain, gateway_drain_s) != gateway_drain_s;
-            let access_changed = self.update_pod_access(proxy, &mut pod_access)? | authorizers.refresh();
+            let access_changed = self.update_pod_access(proxy, translation.as_deref(), &mut pod_access)?
+                | authorizers.refresh();
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
             let local = self.local_calls_delta(proxy, &now);
             let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
@@ -485,7 +486,17 @@ impl ConfigService {
     }
 
     /// Reads the policies that a proxy needs besides those of its exports. Returns whether they changed.
-    fn update_pod_access(&self, proxy: &ConnectedProxy, sent: &mut SentPodAccess) -> Result<bool, Refusal> {
+    fn update_pod_access(
+        &self,
+        proxy: &ConnectedProxy,
+        ingress: Option<&IngressState>,
+        sent: &mut SentPodAccess,
+    ) -> Result<bool, Refusal> {
+        if let ProxyConfigRole::Ingress { gateway, .. } = &proxy.role
+            && let Some(access) = ingress.and_then(|state| state.access.get(gateway))
+        {
+            return Ok(sent.set_own(access));
+        }
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let changed = sent.update(&index, &proxy.role, &proxy.unlisted_pods.borrow());
         match &proxy.role {

@@ -6,8 +6,10 @@ use crate::ingress_state::IngressState;
 use crate::proxy_config::SharedProxyConfig;
 use crate::shared_map;
 use sealane_agent_ingress::Translator;
-use sealane_agent_ingress::inputs::{IngressOptions, RouteChanges};
-use std::collections::BTreeSet;
+use sealane_agent_ingress::inputs::{IngressOptions, ObjectName, RouteChanges};
+use sealane_agent_ingress::output::Translation;
+use sealane_route::access::AccessTable;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Builds each next [`IngressState`].
@@ -49,13 +51,18 @@ impl IngressStateBuilder {
                     .collect();
                 self.translator.translate_routes(&ingress.objects, &facts, &self.options, &changes)
             }
-            Some(_) if old.stored == self.versions.stored => return None,
+            Some(last)
+                if old.stored == self.versions.stored && last.access == access(index, &last.translation) =>
+            {
+                return None;
+            }
             Some(last) => last.translation.clone(),
             None => self.translator.translate(&ingress.objects, &facts, &self.options),
         };
         let (objects, routes, options) =
             (ingress.objects.clone(), ingress.routes.clone(), self.options.clone());
         self.last = Some(Arc::new(IngressState {
+            access: access(index, &translation),
             translation,
             objects,
             routes,
@@ -65,4 +72,11 @@ impl IngressStateBuilder {
         }));
         self.last.clone()
     }
+}
+
+fn access(index: &ClusterIndex, translation: &Translation) -> BTreeMap<ObjectName, AccessTable> {
+    let of_gateway = |gateway: &ObjectName| {
+        Some((gateway.clone(), index.access_to_gateway(&gateway.namespace.parse().ok()?, &gateway.name)))
+    };
+    translation.gateways.keys().chain(translation.unprovisioned.keys()).filter_map(of_gateway).collect()
 }

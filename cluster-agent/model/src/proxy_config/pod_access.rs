@@ -61,6 +61,11 @@ impl SentPodAccess {
         std::mem::replace(self, now) != *self
     }
 
+    /// Like [`Self::update`] for an ingress, with the policies that were read together with its routes.
+    pub fn set_own(&mut self, access: &AccessTable) -> bool {
+        self.own.replace(access.clone()).as_ref() != Some(access)
+    }
+
     /// Adds the policies to a delta.
     pub fn extend(&self, delta: &mut wire::ProxyDelta) {
         delta.set_mtls(authz::mtls(self.mtls));

@@ -44,7 +44,7 @@ impl<'a> GatewaySubscriber<'a> {
         Self(Some(Box::new(Subscription { agent, gateway: gateway.clone(), state, versions, sent })))
     }
 
-    /// For an ingress, waits for a translation of the current index. With an older one, a Service or a policy that was deleted
+    /// For an ingress, waits for a translation of the current index. With an older one, a Service that was deleted
     /// together with its route would leave the proxy before the route.
     pub(super) async fn translation(&mut self) -> Option<Arc<IngressState>> {
         let Subscription { state, versions, .. } = self.0.as_deref_mut()?;
