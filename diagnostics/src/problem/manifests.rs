@@ -185,7 +185,7 @@ fn problem<'a>(
             format!("follow the message; `output` in the /status of the agent of {name} shows it in full"),
         ),
         _ if message.starts_with("cannot use AccessPolicy ") && !message.contains("last valid version") => (
-            "connections to the pods that it selects are refused, unless it is in audit mode or a valid version stays in effect. \
+            "connections to the pods or the Gateway that it protects are refused, unless it is in audit mode or a valid version stays in effect. \
              If it may hold a deny, no other policy can allow them",
             "correct the policy; `sealane validate -f FILE` names the line".to_owned(),
         ),

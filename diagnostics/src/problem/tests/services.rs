@@ -530,5 +530,9 @@ fn invalid_access_policy_says_that_calls_are_refused() {
         subject: "AccessPolicy shop/p".to_owned(),
         why: "spec.rules[0]: is empty".to_owned(),
     });
-    assert!(bench.problems()[0].affects.contains("connections to the pods that it selects are refused"));
+    assert!(
+        bench.problems()[0]
+            .affects
+            .contains("connections to the pods or the Gateway that it protects are refused")
+    );
 }
