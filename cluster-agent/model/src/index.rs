@@ -386,14 +386,25 @@ impl ClusterIndex {
         affected
     }
 
+    /// The Services that a route or a TrafficPolicy names.
+    fn services_named_by(&self, key: &IndexedObjectKey) -> Vec<ServiceKey> {
+        let IndexedObjectKey::Route(key) = key else { return Vec::new() };
+        let object = self.routing.get(key).or_else(|| Some(&self.ingress.routes.get(key)?.object));
+        object.into_iter().flat_map(|object| routing_objects::named_services(object)).cloned().collect()
+    }
+
     fn store(&mut self, change: IndexChange) -> AffectedKeys {
         let key = change.key();
+        let named_before = self.services_named_by(&key);
         self.index_port_mappings(&key, LinkChange::Remove);
         let affected = match change {
             IndexChange::Put(part) => self.put(part),
             IndexChange::Remove(key) => self.remove(&key),
         };
         self.index_port_mappings(&key, LinkChange::Add);
+        for service in self.services_named_by(&key).iter().chain(&named_before) {
+            self.routing.set_ingress_backend(service, self.ingress.is_backend(service));
+        }
         if matches!(key, IndexedObjectKey::Ingress(IngressKind::Gateway | IngressKind::GatewayClass, _)) {
             self.routing.set_gateways(self.ingress.objects.own_gateways());
         }

@@ -138,8 +138,12 @@ impl IngressIndex {
         }
     }
 
+    pub(super) fn is_backend(&self, service: &ServiceKey) -> bool {
+        self.routes_by_backend.contains_key(service)
+    }
+
     pub(super) fn mark_endpoints_changed(&mut self, service: &ServiceKey) {
-        if self.routes_by_backend.contains_key(service) {
+        if self.is_backend(service) {
             self.versions.endpoints += 1;
             self.endpoint_versions.insert(service.clone(), self.versions.endpoints);
         }

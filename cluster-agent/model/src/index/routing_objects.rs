@@ -25,6 +25,8 @@ pub struct RoutingObjects {
     services: SharedMap<ServiceKey, ServiceInfo>,
     /// For each of those Services, a counter that grows when its endpoints may have changed.
     endpoint_versions: OrdMap<ServiceKey, u64>,
+    /// The Services that are both a parent of an object, and a backend of a Gateway's route.
+    ingress_backends: SharedMap<ServiceKey, ()>,
     by_parent: MultiMap<Target, ObjectKey>,
     by_service: MultiMap<ServiceKey, ObjectKey>,
 }
@@ -49,12 +51,13 @@ impl PartialEq for RoutingObjects {
             && is_same(&self.grants, &other.grants)
             && is_same(&self.refusing, &other.refusing)
             && self.gateways == other.gateways
+            && is_same(&self.ingress_backends, &other.ingress_backends)
             && is_same(&self.services, &other.services)
             && is_same(&self.endpoint_versions, &other.endpoint_versions)
     }
 }
 
-fn named_services(object: &RoutingObject) -> impl Iterator<Item = &ServiceKey> {
+pub(super) fn named_services(object: &RoutingObject) -> impl Iterator<Item = &ServiceKey> {
     let targets = object.parents.iter().map(|parent| &parent.target).chain(object.backends());
     targets.filter(|target| target.kind == TargetKind::Service).map(|target| &target.service)
 }
@@ -146,6 +149,16 @@ impl RoutingObjects {
         }
     }
 
+    pub(super) fn set_ingress_backend(&mut self, service: &ServiceKey, is_backend: bool) {
+        let is_parent =
+            self.by_parent.contains_key(&Target { kind: TargetKind::Service, service: service.clone() });
+        shared_map::set(&mut self.ingress_backends, service, (is_backend && is_parent).then_some(()));
+    }
+
+    pub(crate) fn is_ingress_backend(&self, parent: &Target) -> bool {
+        parent.kind == TargetKind::Service && self.ingress_backends.contains_key(&parent.service)
+    }
+
     pub(crate) fn mark_endpoints_changed(&mut self, service: &ServiceKey) {
         if self.services.contains_key(service) {
             *self.endpoint_versions.entry(service.clone()).or_default() += 1;
@@ -197,7 +210,10 @@ impl RoutingObjects {
         let grants = shared_map::changed(&old.grants, &self.grants).map(|key| &key.namespace);
         ObjectChanges {
             parents: objects.flat_map(|object| &object.parents).map(|parent| parent.target.clone()).collect(),
-            services: shared_map::changed(&old.services, &self.services).cloned().collect(),
+            services: shared_map::changed(&old.services, &self.services)
+                .chain(shared_map::changed(&old.ingress_backends, &self.ingress_backends))
+                .cloned()
+                .collect(),
             namespaces: grants.chain(shared_map::changed(&old.refusing, &self.refusing)).cloned().collect(),
         }
     }

@@ -63,6 +63,12 @@ pub(super) fn coverage_condition(
     reason.condition(ENFORCED_CONDITION, message)
 }
 
+/// The callers that the TrafficPolicy of a Service without a cluster IP applies to.
+pub(super) fn ingress_only_condition(parent: &Target) -> RouteCondition {
+    let message = format!("Applies only to ingress proxies: {parent} has no cluster IP");
+    RouteReason::IngressOnly.condition(ENFORCED_CONDITION, message)
+}
+
 /// The condition of the policy whose rate limit holds for `target`. `backends` are those of the target's routes.
 pub(super) fn rate_limit_condition(target: &ServiceKey, backends: &BTreeSet<ServiceKey>) -> RouteCondition {
     let holds = format!("The rate limit holds for this cluster's pods of {target}");

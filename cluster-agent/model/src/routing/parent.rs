@@ -1,7 +1,7 @@
 //! Compiles the routes and the policy of one Service or import, for each group of callers.
 
 use super::RoutingInputs;
-use super::coverage::{coverage_condition, rate_limit_condition};
+use super::coverage::{coverage_condition, ingress_only_condition, rate_limit_condition};
 use super::federated::{self, own_backends, travels_with};
 use super::reason::RouteReason;
 use super::{findings, protocol_mismatch};
@@ -123,7 +123,8 @@ impl ParentRoutes {
             backends,
             findings,
         };
-        routes.findings = findings::of_parent(inputs, parent, compiler.ports().unwrap_or_default(), &routes);
+        routes.findings =
+            findings::of_parent(inputs, parent, compiler.policy_ports().unwrap_or_default(), &routes);
         Some(routes)
     }
 
@@ -185,6 +186,15 @@ impl<'a> ParentCompiler<'a> {
         }
     }
 
+    /// Like [`Self::ports`], for a TrafficPolicy. An ingress needs no cluster IP to apply that of its backend.
+    fn policy_ports(&self) -> Result<&'a [Port], RouteCondition> {
+        let ParentCompiler { inputs, parent } = *self;
+        match inputs.objects.service(&parent.service).filter(|_| inputs.objects.is_ingress_backend(parent)) {
+            Some(service) if service.facts.kind != ServiceKind::ExternalName => Ok(&service.facts.ports),
+            _ => self.ports(),
+        }
+    }
+
     /// Compiles the objects of the parent's own namespace. Where they have no route or no policy, those of another cluster apply.
     fn producer(&self, objects: Vec<&RoutingObject>) -> (CompiledRouting, Option<ReceivedOutcome>) {
         let ParentCompiler { inputs, parent } = *self;
@@ -241,10 +251,14 @@ impl<'a> ParentCompiler<'a> {
     }
 
     fn compile_own(&self, objects: Vec<&RoutingObject>) -> CompiledRouting {
-        let ports = self.ports();
-        let mut compiled = compile(self.parent, ports.as_deref(), objects, |object, backend, port| {
-            self.resolve(object, backend, port)
-        });
+        let (policies, routes): (Vec<_>, Vec<_>) =
+            objects.into_iter().partition(|object| object.meta.key.kind == ObjectKind::TrafficPolicy);
+        let resolve = |object: &RoutingObject, backend: &Target, port| self.resolve(object, backend, port);
+        let ports = self.policy_ports();
+        let of_policies = compile(self.parent, ports.as_deref(), policies, resolve);
+        let mut compiled = compile(self.parent, self.ports().as_deref(), routes, resolve);
+        compiled.routing.policy = of_policies.routing.policy;
+        compiled.statuses.extend(of_policies.statuses);
         for status in compiled.statuses.iter_mut().filter(|status| status.conditions[0].is_true) {
             if let (Some(object), Ok(ports)) = (self.inputs.objects.get(&status.object), &ports) {
                 status.conditions.extend(protocol_mismatch::condition(
@@ -405,7 +419,10 @@ impl<'a> ParentCompiler<'a> {
             let in_gateways = gateway.is_some_and(|table| {
                 status.object.kind == ObjectKind::TrafficPolicy || !table.routing.ports.is_empty()
             });
-            status.conditions.push(coverage_condition(self.inputs, self.parent, &status.object, in_gateways));
+            status.conditions.push(match self.ports() {
+                Ok(_) => coverage_condition(self.inputs, self.parent, &status.object, in_gateways),
+                Err(_) => ingress_only_condition(self.parent),
+            });
         }
     }
 

@@ -11,6 +11,7 @@ pub(super) enum RouteReason {
     BackendNotImported,
     Conflicted,
     Federated,
+    IngressOnly,
     InvalidKind,
     NoMatchingParent,
     NonHttpPort,
@@ -40,6 +41,7 @@ impl RouteReason {
             RouteReason::BackendNotImported => "BackendNotImported",
             RouteReason::Conflicted => "Conflicted",
             RouteReason::Federated => "Federated",
+            RouteReason::IngressOnly => "IngressOnly",
             RouteReason::InvalidKind => "InvalidKind",
             RouteReason::NoMatchingParent => "NoMatchingParent",
             RouteReason::NonHttpPort => "NonHttpPort",
@@ -79,6 +81,7 @@ impl RouteReason {
                 | Self::Federated
                 | Self::SidecarsAndGateways
                 | Self::SidecarsOnly
+                | Self::IngressOnly
                 | Self::SomeCallers
                 | Self::TargetPods
                 | Self::OtherBackends

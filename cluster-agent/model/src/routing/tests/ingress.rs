@@ -180,3 +180,19 @@ fn a_restarted_agent_updates_all_but_the_settings_while_the_parameters_are_missi
     cluster.put(IndexedObject::of_ingress(IngressKind::ConfigMap, &parameters).unwrap());
     assert_eq!(stream.delta(&cluster), "gateway");
 }
+
+#[test]
+fn a_traffic_policy_needs_no_cluster_ip_while_its_service_is_a_backend() {
+    let (mut cluster, backend) = (Cluster::new(), "Service shop/web");
+    cluster.service("shop/web", "None");
+    cluster.put_object("shop/p", &policy_spec(backend, json!({"failoverOnErrors": false})), "cluster");
+    let key = cluster.index.routing.all().next().unwrap().meta.key.clone();
+    let reason =
+        |cluster: &Cluster| cluster.common.routes.statuses(&key)[0].conditions.last().unwrap().reason;
+    let mut stream = Stream::open(&mut cluster);
+    let removal = gateway_route(&mut cluster, "web.test", backend);
+    assert_eq!(stream.delta(&cluster), "web.test, web (0) with shop/p");
+    assert_eq!(reason(&cluster), "IngressOnly");
+    cluster.apply(removal);
+    assert_eq!(reason(&cluster), "UnsupportedValue");
+}
