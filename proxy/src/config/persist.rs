@@ -16,6 +16,7 @@ use sealane_trust::sha256;
 use std::path::{Path, PathBuf};
 
 const SAVED_CONFIG_FILE: &str = "config.bin";
+const CHECKSUM_LEN: usize = 32;
 const MAX_FILE_SIZE: u64 = 256 * 1024 * 1024;
 
 /// Reads and writes the saved configuration file.
@@ -78,8 +79,14 @@ impl ConfigStore {
 }
 
 fn encode(welcome: &ProxyWelcome, delta: &ProxyDelta) -> Vec<u8> {
-    let body = [welcome.encode_length_delimited_to_vec(), delta.encode_length_delimited_to_vec()].concat();
-    [&checksums(&body)[format_version(delta) - 1][..], &body].concat()
+    // One buffer, because the routes of a Gateway can take megabytes.
+    let mut bytes = [&[0; CHECKSUM_LEN][..], &welcome.encode_length_delimited_to_vec()].concat();
+    let length = delta.encoded_len();
+    bytes.reserve_exact(prost::length_delimiter_len(length) + length);
+    delta.encode_length_delimited(&mut bytes).expect("a Vec grows as needed");
+    let (checksum, body) = bytes.split_at_mut(CHECKSUM_LEN);
+    checksum.copy_from_slice(&checksums(body)[format_version(delta) - 1]);
+    bytes
 }
 
 /// The oldest version of the format whose readers either enforce these policies, or refuse the file.
@@ -94,14 +101,14 @@ fn format_version(delta: &ProxyDelta) -> usize {
 }
 
 /// The checksum in each version of the format. Every reader of version 3 checks the required features.
-fn checksums(body: &[u8]) -> [[u8; 32]; 3] {
+fn checksums(body: &[u8]) -> [[u8; CHECKSUM_LEN]; 3] {
     let once = sha256(body);
     let twice = sha256(&once);
     [once, twice, sha256(&twice)]
 }
 
 fn decode(bytes: &[u8]) -> Option<(ProxyWelcome, ProxyDelta)> {
-    let (hash, mut body) = bytes.split_at_checked(32)?;
+    let (hash, mut body) = bytes.split_at_checked(CHECKSUM_LEN)?;
     if !checksums(body).iter().any(|checksum| checksum == hash) {
         return None;
     }

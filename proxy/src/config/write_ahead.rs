@@ -26,6 +26,11 @@ impl SavedTargets {
         SavedTargets { addresses, pods }
     }
 
+    pub(crate) fn extend(&mut self, other: &SavedTargets) {
+        self.addresses.extend(other.addresses.iter().cloned());
+        self.pods.extend(other.pods.iter().cloned());
+    }
+
     /// Whether an address is missing from `newer`, so that another pod may have it by now.
     pub(crate) fn has_outdated_address(&self, newer: &SavedTargets) -> bool {
         !self.addresses.is_subset(&newer.addresses)

@@ -38,6 +38,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -138,7 +139,10 @@ pub(crate) struct DiscoveryClient {
     applied: (u64, Revision),
     /// When the next batch of changes is saved; `None` if there are none.
     save_at: Option<Instant>,
+    /// The targets that may be on disk, including those of a running save.
     saved_targets: SavedTargets,
+    /// The running save, if there is one. It returns the targets that it wrote, or `None` if it failed.
+    saving: JoinSet<Option<SavedTargets>>,
     welcomed: CancellationToken,
     initial_sync: watch::Sender<InitialSync>,
     app_ports: InboundCapture,
@@ -179,6 +183,7 @@ impl DiscoveryClient {
             applied: (0, Revision::default()),
             save_at: None,
             saved_targets: SavedTargets::default(),
+            saving: JoinSet::new(),
             welcomed: CancellationToken::new(),
             initial_sync: watch::Sender::default(),
             app_ports: InboundCapture::DISABLED,
@@ -406,7 +411,7 @@ impl DiscoveryClient {
             if let Some(applied) = report.due(Instant::now()) {
                 send(&requests, Request::Applied(applied))?;
             }
-            let save_at = self.save_at;
+            let save_at = self.save_at.filter(|_| self.saving.is_empty());
             tokio::select! {
                 reply = replies.message() => match reply?.ok_or(ConfigStreamError::Ended)?.kind {
                     Some(Reply::Delta(delta)) => {
@@ -444,7 +449,8 @@ impl DiscoveryClient {
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;
                 }
-                () = tokio::time::sleep_until(save_at.unwrap_or_else(Instant::now)), if save_at.is_some() => self.save().await,
+                () = tokio::time::sleep_until(save_at.unwrap_or_else(Instant::now)), if save_at.is_some() => self.start_save(),
+                Some(result) = self.saving.join_next() => self.record_save(result),
             }
         }
     }
@@ -480,7 +486,9 @@ impl DiscoveryClient {
                 saved.authorizers.or_else(|| self.authorizers.clone().filter(|_| !checked.change.full));
             saved.ingress =
                 checked.change.ingress.as_ref().or(self.builder.ingress_items()).map(IngressItems::to_wire);
-            self.write(saved, true).await;
+            self.finish_save().await;
+            self.start_write(saved, true);
+            self.finish_save().await;
         }
         self.commit(checked)
     }
@@ -645,12 +653,19 @@ impl DiscoveryClient {
 
     /// Saves the changes since the last batch.
     async fn save(&mut self) {
+        self.finish_save().await;
+        self.start_save();
+        self.finish_save().await;
+    }
+
+    /// Starts to save the changes since the last batch, so that no delta waits for the disk. No other save may be running.
+    fn start_save(&mut self) {
         // Clear the deadline even without a store, or it would wake the stream forever.
         if self.save_at.take().is_some() && self.store.is_some() {
             let upserts = self.items.values().cloned().collect();
             let (key_sets, authorizers) = (self.current.key_sets.to_wire(), self.authorizers.clone());
             let ingress = self.builder.ingress_items().map(IngressItems::to_wire);
-            self.write(
+            self.start_write(
                 wire::ProxyDelta {
                     full: true,
                     upserts,
@@ -660,26 +675,35 @@ impl DiscoveryClient {
                     ..self.empty_delta()
                 },
                 false,
-            )
-            .await;
+            );
         }
     }
 
     /// Replaces the saved configuration. If that fails, it is retried later, and a file that may admit excluded callers is deleted.
-    async fn write(&mut self, delta: wire::ProxyDelta, excludes_callers: bool) {
+    fn start_write(&mut self, delta: wire::ProxyDelta, excludes_callers: bool) {
         let Some(store) = self.store.clone() else { return };
         let (welcome, targets) = (self.welcome.clone(), SavedTargets::of(&delta));
         let must_replace = excludes_callers || self.saved_targets.has_outdated_address(&targets);
-        let save = move || {
+        self.saved_targets.extend(&targets);
+        self.saving.spawn_blocking(move || {
             let is_saved = store.save(&welcome, &delta);
             if must_replace && !is_saved {
                 store.delete();
             }
-            is_saved
-        };
-        match tokio::task::spawn_blocking(save).await {
-            Ok(true) => self.saved_targets = targets,
-            Ok(false) => self.save_at = Some(Instant::now() + SAVE_RETRY_DELAY),
+            is_saved.then_some(targets)
+        });
+    }
+
+    async fn finish_save(&mut self) {
+        if let Some(result) = self.saving.join_next().await {
+            self.record_save(result);
+        }
+    }
+
+    fn record_save(&mut self, result: Result<Option<SavedTargets>, JoinError>) {
+        match result {
+            Ok(Some(targets)) => self.saved_targets = targets,
+            Ok(None) => self.save_at = Some(Instant::now() + SAVE_RETRY_DELAY),
             Err(error) if error.is_panic() => {
                 tracing::error!("the thread that saves the configuration failed")
             }

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use rustls::sign::CertifiedKey;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;
-use sealane_ingress::config::{BackendTls, GatewayConfig, Listener, VirtualHostKey};
+use sealane_ingress::config::{BackendTls, GatewayConfig, Listener, VirtualHost, VirtualHostKey};
 use sealane_ingress::router::{HostTables, index_tables};
 use sealane_ingress::settings::IngressSettings;
 use sealane_proto::InvalidMessage;
@@ -97,7 +97,9 @@ impl IngressItems {
         for message in delta.virtual_hosts {
             let KeyOnly { key } = json(&message, "ingress.virtual_hosts")?;
             let item = reuse_or_parse(previous.and_then(|it| it.hosts.get(&key)), message, |message| {
-                json(message, &format!("the routes of {}", key.hostname)).map(index_tables)
+                // A clone has no spare capacity, while each parsed list has room for at least four items.
+                json(message, &format!("the routes of {}", key.hostname))
+                    .map(|host: VirtualHost| index_tables(VirtualHost::clone(&host)))
             });
             hosts.insert(key, item);
         }

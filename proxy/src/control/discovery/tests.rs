@@ -151,6 +151,21 @@ async fn new_and_replaced_keys_survive_a_crash_at_once() {
 }
 
 #[tokio::test]
+async fn only_a_delta_that_may_exclude_a_caller_waits_for_a_running_save() {
+    let (directory, mut discovery) = (tempfile::tempdir().unwrap(), discovery(&SharedConfig::new()));
+    let with =
+        |mtls: wire::Mtls, version| wire::ProxyDelta { mtls: mtls.into(), ..delta(version, version == 1) };
+    discovery.store = Some(ConfigStore::new(directory.path()));
+    discovery.receive(with(wire::Mtls::Permissive, 1)).await.unwrap();
+    discovery.start_save();
+    discovery.receive(with(wire::Mtls::Permissive, 2)).await.unwrap();
+    assert_eq!(discovery.saving.len(), 1);
+    discovery.receive(with(wire::Mtls::Strict, 3)).await.unwrap();
+    assert!(discovery.saving.is_empty());
+    assert_eq!(ConfigStore::new(directory.path()).load().unwrap().1.version, 3);
+}
+
+#[tokio::test]
 async fn failed_save_is_retried() {
     let (parent, mut discovery) = (tempfile::tempdir().unwrap(), discovery(&SharedConfig::new()));
     let directory = parent.path().join("missing");
