@@ -233,6 +233,10 @@ impl SnapshotBuilder {
         for (_, item, _) in change.upserts {
             self.upsert(item, &mut dirty);
         }
+        if change.ingress.is_some() {
+            // Other workers still use the previous routes, which need the previous policies.
+            self.access.unshare_own();
+        }
         self.set_own_access(change.own_access.as_ref());
         if let Some(items) = change.ingress.or_else(|| self.ingress_items().filter(|_| dirty.peers).cloned())
         {

@@ -258,3 +258,21 @@ async fn a_change_of_endpoints_keeps_the_router_the_pools_and_the_health() {
     let [old, new] = [old, new].map(|port| &port.choices[0].dial.as_ref().unwrap().pool);
     assert!(Arc::ptr_eq(old, new));
 }
+
+#[tokio::test]
+async fn the_previous_routes_keep_the_previous_policies() {
+    use sealane_route::access::{AccessPolicy, PolicyMode};
+    let mut builder =
+        SnapshotBuilder::new(crate::tls::tests::identity("west.test", "ns/shop/sa/sealane-ingress-public"));
+    let policy = AccessPolicy { name: "shop/edge".to_owned(), mode: PolicyMode::Enforce, rules: Vec::new() };
+    let snapshots = [Some(policy), None].map(|policy| {
+        let delta = gateway_delta(Vec::new(), IngressSettings::default(), SocketAddr::new(LOCALHOST, 1));
+        let ingress = Some(IngressItems::merge(None, delta, false).unwrap());
+        builder.apply(ConfigDelta {
+            ingress,
+            own_access: Some(policy.into_iter().collect()),
+            ..ConfigDelta::default()
+        })
+    });
+    assert_eq!(snapshots.map(|snapshot| snapshot.own_access.table().is_empty()), [false, true]);
+}

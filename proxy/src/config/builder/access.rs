@@ -45,6 +45,12 @@ impl AccessRegistry {
         }
     }
 
+    /// Replaces the handle of the own policies with a copy, so that earlier snapshots keep their policies.
+    pub(super) fn unshare_own(&mut self) {
+        let table = std::mem::take(&mut self.own_pod).table();
+        self.own_pod.set(&table);
+    }
+
     /// The handle for an export's endpoint. It gets the policies that the export lists.
     pub(super) fn of_target(&mut self, target: &TargetItem) -> Arc<PodAccess> {
         let entry = self.endpoints.entry(target.endpoint.clone()).or_default();

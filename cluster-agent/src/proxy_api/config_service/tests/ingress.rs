@@ -54,3 +54,21 @@ async fn an_ingress_gets_the_gateway_of_its_own_namespace_once_its_lists_are_com
         assert_eq!(replies.message().await.unwrap_err().code(), Code::Unavailable);
     }
 }
+
+#[tokio::test]
+async fn a_deleted_policy_leaves_an_ingress_only_with_the_next_translation() {
+    let agent = ConfigServiceFixture::start().await;
+    let spec = json!({"targetRef": {"kind": "Gateway", "name": "public"}, "rules": [{"ports": [81]}]});
+    let object = json!({"metadata": {"namespace": "shop", "name": "edge"}, "spec": spec});
+    let (key, policy) =
+        IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
+    agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Policy(key.clone(), policy)));
+    agent.translate(IngressSync::Complete);
+    agent.index.write().unwrap().apply(IndexChange::Remove(IndexedObjectKey::Policy(key)));
+    let identity = agent.identity(ingress_of("shop")).await;
+    let (_requests, mut replies) = agent.watch(Some(&identity), wire::Role::Ingress, "").await.unwrap();
+    assert!(matches!(next(&mut replies).await, Reply::Welcome(_)));
+    assert_eq!(delta_of(&mut replies).await.own_access.unwrap().policies.len(), 1);
+    agent.translate(IngressSync::Complete);
+    assert_eq!(delta_of(&mut replies).await.own_access.unwrap().policies.len(), 0);
+}
