@@ -3,7 +3,7 @@
 use crate::config::{Listener, ListenerProtocol, VirtualHost, VirtualHostKey};
 use crate::hostname::HostMap;
 use sealane_route::matcher::{MatchedRule, RouteMatcher};
-use sealane_route::matches::RouteRequest;
+use sealane_route::matches::{PathMatch, RouteRequest};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -117,7 +117,24 @@ impl Router {
         }
         listener
             .tables(to.host)
-            .find_map(|table| Some(Decision::Rule { listener, table, matched: table.find(request)? }))
-            .unwrap_or(Decision::NoRule(listener))
+            .find_map(|table| Some((table, table.find(request)?)))
+            .filter(|(_, matched)| !rewrites_to_authority(matched, request))
+            .map_or(Decision::NoRule(listener), |(table, matched)| Decision::Rule {
+                listener,
+                table,
+                matched,
+            })
     }
+}
+
+/// Whether removing the matched prefix leaves a path such as `//x/admin`. A URL parser reads that as `/admin` on the host `x`,
+/// which the access rules have not checked. It can happen only if slashes are not merged.
+fn rewrites_to_authority(found: &MatchedRule<'_>, request: &impl RouteRequest) -> bool {
+    let PathMatch::Prefix(prefix) = &found.matched.path else { return false };
+    request.path().get(prefix.len()..).is_some_and(|rest| rest.starts_with(b"//"))
+        && found
+            .rule
+            .all_filters()
+            .filter_map(|filters| filters.rewrite.as_ref()?.path.as_ref())
+            .any(|path| path.apply(&found.matched.path, request).starts_with(b"//"))
 }

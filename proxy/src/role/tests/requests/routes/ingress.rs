@@ -151,6 +151,18 @@ async fn repeated_slashes_reach_the_backend_if_merging_is_off() {
 }
 
 #[tokio::test]
+async fn a_rewrite_never_moves_repeated_slashes_to_the_start_of_the_path() {
+    let rule = "{matches: [{path: {value: /app}}], backendRefs: [CART], \
+        filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]}";
+    let mesh = ingress_to(&[named_app("cart").await], rule).await;
+    let gateway = edited_gateway(|config| config.settings.merge_slashes = false).gateway;
+    mesh.set_gateway(wire::IngressDelta { gateway, ..gateway_with(http_route(rule), Vec::new()) });
+    for (path, expected) in [("/app/x//admin", "cart"), ("/app//x/admin", "404")] {
+        assert_eq!(mesh.connect().await.call(&get("shop.test", path)).await, expected, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn forwarded_headers_are_believed_only_from_a_trusted_proxy() {
     let mut app = RawApp::start().await;
     let rules = "{matches: [{headers: [{name: sealane-client-id, value: admin}]}]}, {backendRefs: [CART]}";
