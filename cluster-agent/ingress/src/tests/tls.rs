@@ -20,6 +20,17 @@ fn generate(algorithm: &'static SignatureAlgorithm) -> Pem {
     Pem { certificate: parameters.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
 }
 
+/// An X.509 version 1 certificate, from `openssl x509 -req` without extensions.
+const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
+MIIBITCByQIUN//YJzKwFaFbK7aTPvlcWlrWQBMwCgYIKoZIzj0EAwIwFDESMBAG
+A1UEAwwJc2hvcC50ZXN0MB4XDTI3MDEwMTE2MjE1MFoXDTI3MDEzMTE2MjE1MFow
+FDESMBAGA1UEAwwJc2hvcC50ZXN0MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE
+IZ8CuVTwM6gdwkKvfrUeC4o7b8s1zRII8sfDzLJ70Q1t575jgzOe4qjYBUFPtR/X
+HBsP39PwKMywcApUIYpclTAKBggqhkjOPQQDAgNHADBEAiAVwYHIlHYI7MPmQGDt
+jEZWzG7Y/HtlBGaCKlV0CHkRbwIgC5kG2Y8JP1gTsZ3G2XaxVeqv5wxdq38jcyzr
+Qdta0pg=
+-----END CERTIFICATE-----";
+
 fn secret(certificate: &str, key: &str) -> Value {
     json!({"data": {"tls.crt": BASE64.encode(certificate.as_bytes())}, "stringData": {"tls.key": key}})
 }
@@ -41,6 +52,7 @@ fn a_bad_renewal_keeps_the_last_valid_certificate_until_the_secret_is_deleted() 
         (secret(&rsa.certificate, &ecdsa.key), "tls.key: the private key does not match"),
         (secret(&ecdsa.certificate, &ecdsa.key[..120]), "tls.key: there is no"),
         (secret(&ecdsa.key, &ecdsa.certificate), "tls.crt: "),
+        (secret(VERSION_1, &ecdsa.key), "sign it again with `-extfile"),
         (json!({"data": {"tls.crt": "", "tls.key": ecdsa.key}}), "tls.key: is not base64"),
         (json!({"type": "kubernetes.io/tls"}), "tls.crt: is missing"),
     ] {
