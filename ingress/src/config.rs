@@ -16,7 +16,8 @@ pub const HEALTH_PORT: u16 = 15_021;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GatewayConfig {
-    /// The accepted listeners of the Gateway and of its ListenerSets. No two have the same port and host name.
+    /// The listeners of the Gateway and of its ListenerSets. A refused one has no certificates and no routes.
+    /// No two have the same port and host name.
     pub listeners: Vec<Listener>,
     /// The limits, and the peers whose forwarded headers are believed.
     pub settings: IngressSettings,

@@ -1,6 +1,7 @@
 //! Finds listeners of one Gateway that cannot share a port.
 //!
 //! Between two objects, the earlier one wins. Within one object, the standard allows no winner.
+//! A refused listener keeps its host name, unless an earlier object or a valid listener of its own object has it.
 
 use crate::listener::ResolvedListener;
 use crate::reason::{Cause, Reason};
@@ -51,14 +52,20 @@ struct PortClaim {
 pub(crate) struct PortClaims(BTreeMap<u16, PortClaim>);
 
 impl PortClaims {
+    fn conflict(&self, listener: &Listener) -> Option<Cause> {
+        let claim = self.0.get(&listener.port)?;
+        conflict(listener, claim.protocol, claim.hostnames.contains(&listener.hostname))
+    }
+
+    fn insert(&mut self, listener: &Listener) {
+        let unclaimed = || PortClaim { protocol: port_protocol(listener), hostnames: HashSet::new() };
+        self.0.entry(listener.port).or_insert_with(unclaimed).hostnames.insert(listener.hostname.clone());
+    }
+
     /// Adds the listeners of one object, and refuses those that conflict.
     pub(crate) fn claim(&mut self, listeners: &mut [ResolvedListener<'_>]) {
         for listener in listeners.iter_mut() {
-            if let Some(config) = &listener.config
-                && let Some(claim) = self.0.get(&config.port)
-                && let Some(cause) =
-                    conflict(config, claim.protocol, claim.hostnames.contains(&config.hostname))
-            {
+            if let Some(cause) = listener.config.as_ref().and_then(|config| self.conflict(config)) {
                 listener.refuse(cause);
             }
         }
@@ -74,8 +81,13 @@ impl PortClaims {
             if let Some(cause) = cause {
                 listener.refuse(cause);
             } else if let Some(config) = &listener.config {
-                let unclaimed = || PortClaim { protocol: port_protocol(config), hostnames: HashSet::new() };
-                self.0.entry(config.port).or_insert_with(unclaimed).hostnames.insert(config.hostname.clone());
+                self.insert(config);
+            }
+        }
+        for listener in listeners {
+            listener.reservation.take_if(|reserved| self.conflict(reserved).is_some());
+            if let Some(reserved) = &listener.reservation {
+                self.insert(reserved);
             }
         }
     }

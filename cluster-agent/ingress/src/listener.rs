@@ -26,6 +26,8 @@ pub(crate) struct ResolvedListener<'a> {
     pub(crate) spec: &'a ListenerSpec,
     /// What proxies get; `None` if the listener is invalid, or has lost a conflict.
     pub(crate) config: Option<Listener>,
+    /// What proxies get of a refused listener, so that no other one gets its requests. It has no certificates and no routes.
+    pub(crate) reservation: Option<Listener>,
     pub(crate) certificates: BTreeMap<String, Arc<Certificate>>,
     pub(crate) kinds: Vec<ObjectKind>,
     /// Why `Accepted` is false.
@@ -50,8 +52,8 @@ fn protocol(spec: &ListenerSpec) -> Result<ListenerProtocol, Cause> {
     }
 }
 
-/// Checks that the fields fit the protocol. Returns the host name.
-fn check_fields(spec: &ListenerSpec, protocol: ListenerProtocol) -> Result<HostPattern, SpecError> {
+/// Checks that the fields fit the protocol.
+fn check_fields(spec: &ListenerSpec, protocol: ListenerProtocol) -> Result<(), SpecError> {
     ensure(spec.filters.is_none(), "filters", "is not supported: put the filters in the routes")?;
     if let Some(tls) = &spec.tls {
         let is_plaintext = matches!(protocol, ListenerProtocol::Http | ListenerProtocol::Tcp);
@@ -72,7 +74,10 @@ fn check_fields(spec: &ListenerSpec, protocol: ListenerProtocol) -> Result<HostP
             || namespaces.selector.as_ref().is_some_and(LabelSelector::is_valid),
         "allowedRoutes.namespaces.selector",
         "must be a valid label selector",
-    )?;
+    )
+}
+
+fn hostname(spec: &ListenerSpec, protocol: ListenerProtocol) -> Result<HostPattern, SpecError> {
     let Some(hostname) = &spec.hostname else { return Ok(HostPattern::ANY) };
     ensure(protocol != ListenerProtocol::Tcp, "hostname", "is not allowed for the protocol TCP")?;
     HostPattern::parse(hostname).map_err(|error| SpecError::new("hostname", error))
@@ -83,6 +88,7 @@ impl<'a> ResolvedListener<'a> {
         let mut listener = ResolvedListener {
             spec,
             config: None,
+            reservation: None,
             certificates: BTreeMap::new(),
             kinds: Vec::new(),
             refusal: None,
@@ -90,23 +96,33 @@ impl<'a> ResolvedListener<'a> {
             unusable: None,
             is_overlapping: false,
         };
-        match listener.resolve(resolver, owner) {
-            Ok(config) => listener.config = Some(config),
-            Err(cause) => listener.refuse(cause),
+        if let Err(cause) = listener.resolve(resolver, owner) {
+            listener.refuse(cause);
         }
         listener
     }
 
-    fn resolve(&mut self, resolver: Resolver<'_>, owner: &IngressObject) -> Result<Listener, Cause> {
+    fn resolve(&mut self, resolver: Resolver<'_>, owner: &IngressObject) -> Result<(), Cause> {
         let (spec, port) = (self.spec, self.spec.port.get());
         let protocol = protocol(spec)?;
         self.select_kinds(protocol);
-        let hostname =
-            check_fields(spec, protocol).map_err(|error| Reason::UnsupportedValue.because(error))?;
+        let hostname = hostname(spec, protocol).map_err(|error| Reason::UnsupportedValue.because(error))?;
         if resolver.options.own_namespace.is_some() && RESERVED_PORTS.contains(&port) {
             return Err(Reason::PortUnavailable.because(format!("port: the proxy itself uses {port}")));
         }
-        let mut certificates = Vec::new();
+        let name = match owner.kind {
+            IngressKind::ListenerSet => format!("{}/{}", owner.name, spec.name),
+            _ => spec.name.clone(),
+        };
+        let config = self.config.insert(Listener {
+            name,
+            port,
+            protocol,
+            hostname,
+            certificates: Vec::new(),
+            client_validation: None,
+        });
+        check_fields(spec, protocol).map_err(|error| Reason::UnsupportedValue.because(error))?;
         if let Some(tls) = spec.tls.as_ref().filter(|_| protocol.terminates_tls()) {
             let resolved = resolver.certificates(owner, &tls.certificate_refs);
             if let Some(error) = resolved.error {
@@ -115,13 +131,9 @@ impl<'a> ResolvedListener<'a> {
                 }
                 self.unresolved = Some(error.cause(Reason::InvalidCertificateRef));
             }
-            (certificates, self.certificates) = (resolved.names, resolved.by_name);
+            (config.certificates, self.certificates) = (resolved.names, resolved.by_name);
         }
-        let name = match owner.kind {
-            IngressKind::ListenerSet => format!("{}/{}", owner.name, spec.name),
-            _ => spec.name.clone(),
-        };
-        Ok(Listener { name, port, protocol, hostname, certificates, client_validation: None })
+        Ok(())
     }
 
     fn select_kinds(&mut self, protocol: ListenerProtocol) {
@@ -171,7 +183,8 @@ impl<'a> ResolvedListener<'a> {
     }
 
     pub(crate) fn refuse(&mut self, cause: Cause) {
-        (self.config, self.refusal) = (None, Some(cause));
+        self.reservation = self.config.take().map(|config| Listener { certificates: Vec::new(), ..config });
+        self.refusal = Some(cause);
         self.certificates.clear();
     }
 

@@ -201,7 +201,11 @@ fn assemble(
 ) -> Arc<TranslatedGateway> {
     let ResolvedGateway { listeners, client_certificate, .. } = gateway;
     let config = GatewayConfig {
-        listeners: listeners.iter().filter_map(|listener| listener.config.clone()).collect(),
+        listeners: listeners
+            .iter()
+            .filter_map(|listener| listener.config.as_ref().or(listener.reservation.as_ref()))
+            .cloned()
+            .collect(),
         settings: workload.settings.clone(),
     };
     let certificates =

@@ -146,6 +146,36 @@ fn the_gateway_and_then_the_oldest_listener_set_win() {
 }
 
 #[test]
+fn a_refused_listener_keeps_its_host_name() {
+    let admin = |name: &str, rest: &str| {
+        format!(
+            "{{name: {name}, port: 443, protocol: TLS, hostname: admin.test, tls: {{mode: Passthrough, {rest}}}}}"
+        )
+    };
+    let any = "{name: any, port: 443, protocol: TLS, tls: {mode: Passthrough}}";
+    let (invalid, valid) = (admin("a", "options: {x: z}"), admin("b", ""));
+    for (listeners, owner, routed) in [
+        (invalid.clone(), "a", 1),
+        (format!("{}, {valid}", admin("a", "")), "a", 1),
+        (format!("{invalid}, {valid}"), "b", 2),
+    ] {
+        let mut cluster =
+            Cluster::new(&format!("{any}, {listeners}"), "allowedListeners: {namespaces: {from: Same}}");
+        cluster.set_spec(
+            IngressKind::ListenerSet,
+            "set",
+            &format!("parentRef: {{name: public}}, listeners: [{valid}]"),
+        );
+        cluster.set_route(ObjectKind::TlsRoute, "cart", &format!("hostnames: [admin.test], {TO_CART}"));
+        let gateway = cluster.gateway();
+        let names = Vec::from_iter(gateway.config.listeners.iter().map(|listener| listener.name.as_str()));
+        assert_eq!((names, cluster.hosts().len()), (vec!["any", owner], routed), "{listeners}");
+        let set = cluster.status_of(IngressKind::ListenerSet, "set");
+        assert_eq!(set.listeners[0].conditions[0].reason, "HostnameConflict");
+    }
+}
+
+#[test]
 fn workload_names_are_distinct_dns_labels() {
     assert_eq!(workload_name("public-2"), "sealane-ingress-public-2");
     for gateway in ["a.b", &"a".repeat(48), &"a".repeat(253)] {
