@@ -8,7 +8,7 @@ use sealane_agent_ingress::output::{
     Certificate, CertifiedKey, ObjectStatus, TranslatedGateway, Translation,
 };
 use sealane_agent_ingress::workload_name;
-use sealane_agent_model::ingress::IngressState;
+use sealane_agent_model::ingress::{GatewayUnavailable, IngressState};
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::identity::SpiffeId;
@@ -53,6 +53,7 @@ pub(crate) async fn watch_gateways(
         findings.extend(
             object_findings(translation).chain(route_findings(translation)).chain(missing_parents(&state)),
         );
+        findings.extend(missing_classes(&state));
         for (name, gateway) in &translation.gateways {
             findings.extend(
                 certificates(gateway)
@@ -224,6 +225,22 @@ fn missing_parents(state: &IngressState) -> impl Iterator<Item = ConfigFinding> 
             "spec.parentRefs",
             &cause,
             "it gets no request from this parent",
+        ))
+    })
+}
+
+/// The Gateways that have no status because their class is missing. Only a notice, because they may be another controller's.
+fn missing_classes(state: &IngressState) -> impl Iterator<Item = ConfigFinding> {
+    state.objects.of_kind(IngressKind::Gateway).filter_map(|gateway| {
+        let GatewayUnavailable::MissingClass(class) = state.unavailable(&gateway.name)? else { return None };
+        let cause = format!("names the GatewayClass {class}, which does not exist");
+        let effect = "it gets no proxies, and those that run get no updates";
+        Some(ConfigFinding::new(
+            FindingKind::Unused,
+            &format!("Gateway {}", gateway.name),
+            "spec.gatewayClassName",
+            &cause,
+            effect,
         ))
     })
 }

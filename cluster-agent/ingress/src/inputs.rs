@@ -76,6 +76,17 @@ pub enum IngressNamespaces {
     Listed(BTreeSet<Namespace>),
 }
 
+impl IngressNamespaces {
+    /// Whether a namespace is one of them.
+    #[must_use]
+    pub fn contains(&self, namespace: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Listed(listed) => listed.iter().any(|entry| entry.as_str() == namespace),
+        }
+    }
+}
+
 /// The agent's settings for Gateways.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressOptions {

@@ -2,9 +2,7 @@
 //!
 //! Invariant: the grant is checked first, so a status never tells whether an object exists in a namespace that has no grant.
 
-use crate::inputs::{
-    ClusterFacts, CrossNamespaceRef, IngressKind, IngressNamespaces, IngressOptions, ObjectName,
-};
+use crate::inputs::{ClusterFacts, CrossNamespaceRef, IngressKind, IngressOptions, ObjectName};
 use crate::objects::{Content, IngressObject, IngressObjects, ROOTS_KEY};
 use crate::output::Certificate;
 use crate::parameters::PARAMETERS_KEY;
@@ -75,10 +73,7 @@ pub(crate) struct ResolvedRoots {
 
 impl<'a> Resolver<'a> {
     pub(crate) fn is_ingress_namespace(self, namespace: &str) -> bool {
-        match &self.options.namespaces {
-            IngressNamespaces::All => true,
-            IngressNamespaces::Listed(listed) => listed.iter().any(|entry| entry.as_str() == namespace),
-        }
+        self.options.namespaces.contains(namespace)
     }
 
     pub(crate) fn is_own_namespace(self, namespace: &str) -> bool {

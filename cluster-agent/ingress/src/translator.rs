@@ -7,7 +7,7 @@ use crate::gateway_cache::GatewayCache;
 use crate::inputs::{ClusterFacts, IngressKind, IngressOptions, ObjectName, RouteChanges};
 use crate::objects::{Content, IngressObject, IngressObjects};
 use crate::output::{ObjectStatus, TranslatedGateway, Translation, reuse};
-use crate::reason::{ACCEPTED, Reason, condition};
+use crate::reason::{ACCEPTED, Cause, Reason, condition};
 use crate::references::Resolver;
 use crate::route_cache::{ParentIndex, RouteCache, RouteContext, Scope};
 use sealane_ingress::config::GatewayConfig;
@@ -115,6 +115,16 @@ impl IngressObjects {
         matches!(content(IngressKind::GatewayClass, &class), Some(Content::Class { is_ours: false, .. }))
     }
 
+    /// The name of a Gateway's class, if no such class exists.
+    #[must_use]
+    pub fn missing_class(&self, gateway: &ObjectName) -> Option<&str> {
+        let Content::Gateway { class, .. } = &self.get(IngressKind::Gateway, gateway)?.content else {
+            return None;
+        };
+        let name = ObjectName { namespace: String::new(), name: class.clone() };
+        self.get(IngressKind::GatewayClass, &name).is_none().then_some(class.as_str())
+    }
+
     /// The Gateways that ask for Sealane, whether they are accepted or not.
     pub fn own_gateways(&self) -> impl Iterator<Item = &ObjectName> {
         let is_ours = move |class: &str| {
@@ -147,6 +157,17 @@ fn class_defaults<'a>(resolver: Resolver<'a>, class: &str) -> Option<ClassDefaul
     })
 }
 
+/// A missing class may be a typo, or about to be recreated. For a Gateway of Sealane, it counts as an invalid edit.
+fn missing_class_refusal(
+    objects: &IngressObjects,
+    gateway: &ObjectName,
+    previous: Option<&TranslatedGateway>,
+) -> Option<Cause> {
+    let class =
+        objects.missing_class(gateway).filter(|class| previous.is_some() || *class == DEFAULT_CLASS)?;
+    Some(Reason::Invalid.because(format!("spec.gatewayClassName: GatewayClass {class} does not exist")))
+}
+
 fn class_statuses(resolver: Resolver<'_>) -> Vec<(&IngressObject, ObjectStatus)> {
     let mut statuses = Vec::new();
     for class in resolver.objects.of_kind(IngressKind::GatewayClass) {
@@ -175,14 +196,13 @@ fn resolve_gateways<'a>(
     }
     let mut gateways = Vec::new();
     for object in resolver.objects.of_kind(IngressKind::Gateway) {
+        let previous =
+            previous.get(&object.name).map(Arc::as_ref).filter(|old| old.infrastructure.uid == object.uid);
         if let Some(Content::Gateway { class, .. }) = resolver.last_valid_content(object.kind, &object.name)
             && let Some(defaults) = class_defaults(resolver, class)
+                .or_else(|| missing_class_refusal(resolver.last_valid, &object.name, previous).map(Err))
         {
             let sets = sets.remove(&object.name).unwrap_or_default();
-            let previous = previous
-                .get(&object.name)
-                .map(Arc::as_ref)
-                .filter(|old| old.infrastructure.uid == object.uid);
             gateways.push(ResolvedGateway::new(
                 resolver,
                 &GatewaySource { object, class, defaults, sets, previous },

@@ -40,6 +40,9 @@ pub enum GatewayUnavailable {
     /// Its `spec` has been unreadable since the agent started, so only its proxies can have its last valid version.
     #[error("Gateway {0} is invalid: {1}")]
     Invalid(ObjectName, String),
+    /// Its class has been missing since the agent started.
+    #[error("GatewayClass {0} does not exist: create it, or correct the Gateway's gatewayClassName")]
+    MissingClass(String),
 }
 
 impl IngressState {
@@ -60,7 +63,14 @@ impl IngressState {
         {
             return None;
         }
-        let status = self.translation.statuses.get(&(IngressKind::Gateway, gateway.clone()))?;
+        let Some(status) = self.translation.statuses.get(&(IngressKind::Gateway, gateway.clone())) else {
+            let class = self.objects.missing_class(gateway)?.to_owned();
+            return self
+                .options
+                .namespaces
+                .contains(&gateway.namespace)
+                .then_some(GatewayUnavailable::MissingClass(class));
+        };
         // A Gateway that may no longer run in its namespace must stop serving.
         let cause = status
             .conditions

@@ -96,3 +96,36 @@ fn a_certificate_is_reported_only_after_its_renewal_is_due() {
         assert_eq!(found.map(|found| found.kind), expected, "{left} of {lifetime} days");
     }
 }
+
+/// Sets the object `shop/public` of a kind.
+fn put(index: &mut ClusterIndex, kind: IngressKind, mut object: serde_json::Value) {
+    object["metadata"] = json!({"namespace": "shop", "name": "public"});
+    index.apply(IndexChange::Put(IndexedObject::of_ingress(kind, &object).unwrap()));
+}
+
+fn put_gateway(index: &mut ClusterIndex, class: &str) {
+    let listener = json!({"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "public"}]}});
+    put(index, IngressKind::Gateway, json!({"spec": {"gatewayClassName": class, "listeners": [listener]}}));
+}
+
+#[test]
+fn a_missing_class_is_reported_and_closes_no_port() {
+    let start = |namespaces| IngressStateBuilder::new(IngressOptions { namespaces, own_namespace: None });
+    let (mut index, config) = (ClusterIndex::default(), SharedProxyConfig::default());
+    let mut running = start(IngressNamespaces::All);
+    let [before, after] = ["sealane", "typo"].map(|class| {
+        put_gateway(&mut index, class);
+        running.update(&index, &config).unwrap()
+    });
+    assert_eq!(after.translation.gateways, before.translation.gateways);
+    let found = format!("{:?}", Vec::from_iter(object_findings(&after.translation)));
+    assert!(found.contains("GatewayClass typo does not exist"), "{found}");
+    let name = before.translation.gateways.keys().next().unwrap();
+    for (namespaces, is_withheld) in
+        [(IngressNamespaces::All, true), (IngressNamespaces::Listed([].into()), false)]
+    {
+        let restarted = start(namespaces).update(&index, &config).unwrap();
+        assert_eq!(restarted.unavailable(name).is_some(), is_withheld);
+        assert_eq!(missing_classes(&restarted).count(), usize::from(is_withheld));
+    }
+}

@@ -56,7 +56,11 @@ fn on_kubernetes_a_gateway_needs_our_class_and_an_enabled_namespace() {
     let mut cluster = Cluster::new("{name: health, port: 15021, protocol: HTTP}", "");
     cluster.set_route(ObjectKind::HttpRoute, "cart", TO_CART);
     cluster.options.own_namespace = Namespace::parse("sealane").ok();
-    assert_eq!(cluster.translate(), Translation::default());
+    assert!(cluster.translate().gateways.is_empty());
+    assert_eq!(
+        cluster.status().conditions[0].message,
+        "spec.gatewayClassName: GatewayClass sealane does not exist"
+    );
     cluster.set_spec(IngressKind::GatewayClass, "sealane", "controllerName: example.com/other");
     assert_eq!(cluster.translate(), Translation::default());
     cluster.set_spec(IngressKind::GatewayClass, "sealane", "controllerName: sealane.dev/ingress");
