@@ -53,7 +53,7 @@ pub(crate) async fn watch_gateways(
         findings.extend(
             object_findings(translation).chain(route_findings(translation)).chain(missing_parents(&state)),
         );
-        findings.extend(missing_classes(&state));
+        findings.extend(missing_classes(&state).chain(paused_rollouts(&state)));
         for (name, gateway) in &translation.gateways {
             findings.extend(
                 certificates(gateway)
@@ -239,6 +239,23 @@ fn missing_classes(state: &IngressState) -> impl Iterator<Item = ConfigFinding> 
             FindingKind::Unused,
             &format!("Gateway {}", gateway.name),
             "spec.gatewayClassName",
+            &cause,
+            effect,
+        ))
+    })
+}
+
+/// The Gateways whose Deployment the agent pauses. A manifest cluster has no Deployments.
+fn paused_rollouts(state: &IngressState) -> impl Iterator<Item = ConfigFinding> {
+    state.translation.gateways.keys().filter(|_| state.options.own_namespace.is_some()).filter_map(|name| {
+        let secret = state.invalid_secret(name)?;
+        let cause =
+            format!("has its rollouts paused until the invalid Secret {secret} is corrected or deleted");
+        let effect = "its pods get no new image or resources";
+        Some(ConfigFinding::new(
+            FindingKind::NotServing,
+            &format!("Gateway {name}"),
+            &format!("Secret {secret}"),
             &cause,
             effect,
         ))

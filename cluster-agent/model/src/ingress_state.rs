@@ -52,6 +52,17 @@ impl IngressState {
         self.versions.inputs >= versions.inputs && self.versions.routes >= versions.routes
     }
 
+    /// A Secret of a Gateway that exists, but is invalid. Only the running proxies may still have its last valid certificate.
+    #[must_use]
+    pub fn invalid_secret(&self, gateway: &ObjectName) -> Option<&ObjectName> {
+        self.translation.gateways.get(gateway)?.certificates.keys().find_map(|key| {
+            let (namespace, name) = key.split_once('/')?;
+            let name = ObjectName { namespace: namespace.to_owned(), name: name.to_owned() };
+            let secret = self.objects.get(IngressKind::Secret, &name)?;
+            secret.data_error().map(|_| &secret.name)
+        })
+    }
+
     /// Why a Gateway's translation must not be sent to its proxies.
     #[must_use]
     pub fn unavailable(&self, gateway: &ObjectName) -> Option<GatewayUnavailable> {

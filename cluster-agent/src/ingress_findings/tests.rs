@@ -129,3 +129,21 @@ fn a_missing_class_is_reported_and_closes_no_port() {
         assert_eq!(missing_classes(&restarted).count(), usize::from(is_withheld));
     }
 }
+
+#[test]
+fn an_invalid_secret_pauses_rollouts_and_a_missing_one_does_not() {
+    let options = IngressOptions {
+        namespaces: IngressNamespaces::All,
+        own_namespace: sealane_core::name::Namespace::parse("sealane").ok(),
+    };
+    let paused = |index: &ClusterIndex| {
+        let state = IngressStateBuilder::new(options.clone()).update(index, &SharedProxyConfig::default());
+        paused_rollouts(&state.unwrap()).count()
+    };
+    let mut index = ClusterIndex::default();
+    put(&mut index, IngressKind::GatewayClass, json!({"spec": {"controllerName": "sealane.dev/ingress"}}));
+    put_gateway(&mut index, "public");
+    assert_eq!(paused(&index), 0);
+    put(&mut index, IngressKind::Secret, json!({"stringData": {"tls.crt": "cut", "tls.key": "cut"}}));
+    assert_eq!(paused(&index), 1);
+}

@@ -4,8 +4,9 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Service, ServiceAccount};
 use kube::api::{ApiResource, ObjectMeta};
 use sealane_agent_ingress::inputs::ObjectName;
-use sealane_agent_ingress::output::{Infrastructure, TranslatedGateway};
+use sealane_agent_ingress::output::Infrastructure;
 use sealane_agent_k8s::ownership::is_applied_by_agent;
+use sealane_agent_model::ingress::IngressState;
 use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, MESH_LABEL};
 use sealane_ingress::config::HEALTH_PORT;
 use sealane_route::object::GATEWAY_GROUP;
@@ -62,15 +63,18 @@ pub(super) struct WorkloadSpec {
     pub(super) gateway: ObjectName,
     pub(super) infrastructure: Infrastructure,
     pub(super) ports: BTreeSet<u16>,
+    pub(super) has_invalid_secret: bool,
 }
 
 impl WorkloadSpec {
-    pub(super) fn of(name: &ObjectName, gateway: &TranslatedGateway) -> Self {
-        WorkloadSpec {
+    pub(super) fn of(name: &ObjectName, state: &IngressState) -> Option<Self> {
+        let gateway = state.translation.gateways.get(name)?;
+        Some(WorkloadSpec {
             gateway: name.clone(),
             infrastructure: gateway.infrastructure.clone(),
             ports: gateway.config.listeners.iter().map(|listener| listener.port).collect(),
-        }
+            has_invalid_secret: state.invalid_secret(name).is_some(),
+        })
     }
 
     /// The body of a server-side apply. `live` is the existing object, or null.
@@ -137,13 +141,20 @@ impl WorkloadSpec {
         }
         // Without the parameter, keep the number that an autoscaler or a person has chosen.
         let replicas = infrastructure.replicas.map(i64::from).or(live["spec"]["replicas"].as_i64());
-        json!({
+        let mut spec = json!({
             "replicas": replicas.unwrap_or(DEFAULT_REPLICAS),
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}},
             "minReadySeconds": MIN_READY_SECONDS,
             "selector": selector,
             "template": {"metadata": metadata, "spec": pod},
-        })
+        });
+        // A rollout would replace the pods that have the last valid certificate. Failing the readiness of new pods would stop
+        // it too, but then one bad Secret could leave all listeners without pods.
+        if self.has_invalid_secret && live["status"]["readyReplicas"].as_u64().is_some_and(|ready| ready > 0)
+        {
+            spec["paused"] = json!(true);
+        }
+        spec
     }
 
     fn service_spec(&self) -> Value {

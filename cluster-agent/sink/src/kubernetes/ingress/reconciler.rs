@@ -89,7 +89,7 @@ impl WorkloadReconciler {
             self.workloads.entry(name.clone()).or_default();
         }
         for (name, workload) in &mut self.workloads {
-            let spec = gateways.get(name).map(|gateway| WorkloadSpec::of(name, gateway));
+            let spec = WorkloadSpec::of(name, state);
             if workload.spec != spec {
                 (workload.spec, workload.status, workload.due) = (spec, None, Instant::now());
             }

@@ -6,7 +6,7 @@ use serde_json::{Value, from_value, json};
 
 fn object(kind: WorkloadKind, infrastructure: Infrastructure) -> Value {
     let gateway = ObjectName { namespace: "shop".to_owned(), name: "a".repeat(64) };
-    let spec = WorkloadSpec { gateway, infrastructure, ports: [443].into() };
+    let spec = WorkloadSpec { gateway, infrastructure, ports: [443].into(), has_invalid_secret: false };
     spec.object(kind, &json!({"containers": [{"args": []}]}), &json!({"spec": {"replicas": 7}}))
 }
 
@@ -65,4 +65,20 @@ fn programmed_needs_every_requested_address() {
     assert_eq!(reason(&["192.0.2.1", "192.0.2.2"], json!([])), Some("AddressNotUsable"));
     let named = status(&[], json!([{"hostname": "lb.example.com"}])).addresses;
     assert_eq!(named, Some(vec![json!({"type": "Hostname", "value": "lb.example.com"})]));
+}
+
+#[test]
+fn an_invalid_secret_pauses_a_deployment_with_ready_pods() {
+    for (has_invalid_secret, ready, paused) in [(true, 1, Some(true)), (true, 0, None), (false, 1, None)] {
+        let gateway = ObjectName { namespace: "shop".to_owned(), name: "public".to_owned() };
+        let spec = WorkloadSpec {
+            gateway,
+            infrastructure: Infrastructure::default(),
+            ports: [443].into(),
+            has_invalid_secret,
+        };
+        let live = json!({"status": {"readyReplicas": ready}});
+        let deployment = spec.object(WorkloadKind::Deployment, &json!({"containers": [{}]}), &live);
+        assert_eq!(deployment["spec"]["paused"].as_bool(), paused);
+    }
 }
