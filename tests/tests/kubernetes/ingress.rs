@@ -55,6 +55,7 @@ fn gateway_gets_its_objects_and_its_status() {
         pod_is_restricted_and_gets_the_roots(lab, &east.plane).await?;
         drift_is_repaired_and_listeners_restart_no_pod(&east.plane).await?;
         route_has_an_entry_for_each_parent(&east.plane).await?;
+        invalid_secret_pauses_the_deployment(&east.plane).await?;
 
         let plane = &east.plane;
         patch(plane, GATEWAY, json!({"spec": {"gatewayClassName": "another"}})).await?;
@@ -175,6 +176,20 @@ async fn drift_is_repaired_and_listeners_restart_no_pod(plane: &ControlPlane) ->
     expect(plane, DEPLOYMENT, "{.spec.replicas} {.spec.minReadySeconds}", "7 5").await?;
     plane.kubectl(&["delete", DEPLOYMENT, "--namespace=shop"]).await?;
     expect(plane, DEPLOYMENT, "{.spec.replicas}", "2").await
+}
+
+async fn invalid_secret_pauses_the_deployment(plane: &ControlPlane) -> Result<()> {
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cut", "namespace": "shop"},
+        "stringData": {"tls.crt": "cut", "tls.key": "cut"}});
+    plane.apply(&secret.to_string()).await?;
+    let before = object(plane, GATEWAY).await?["spec"].take();
+    let https = json!({"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "cut"}]}});
+    patch(plane, GATEWAY, json!({"spec": {"listeners": [https]}})).await?;
+    patch(plane, DEPLOYMENT, json!({"status": {"replicas": 1, "readyReplicas": 1}})).await?;
+    expect(plane, DEPLOYMENT, "paused={.spec.paused}", "paused=true").await?;
+    plane.kubectl(&["delete", "secret/cut", "--namespace=shop"]).await?;
+    expect(plane, DEPLOYMENT, "paused={.spec.paused}", "paused=").await?;
+    patch(plane, GATEWAY, json!({"spec": before})).await
 }
 
 async fn route_has_an_entry_for_each_parent(plane: &ControlPlane) -> Result<()> {
