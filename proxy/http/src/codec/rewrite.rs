@@ -122,9 +122,11 @@ pub(crate) fn raw_headers(mut headers: &[u8]) -> impl Iterator<Item = RawHeader<
     std::iter::from_fn(move || {
         let mut lines = head::lines(headers);
         let first = lines.next()?;
-        let folded: usize =
-            lines.take_while(|line| matches!(line, [b' ' | b'\t', ..])).map(<[u8]>::len).sum();
-        let (bytes, rest) = headers.split_at(first.len() + folded);
+        let mut length = first.len();
+        while matches!(headers.get(length), Some(b' ' | b'\t')) {
+            length += lines.next()?.len();
+        }
+        let (bytes, rest) = headers.split_at(length);
         headers = rest;
         let (name, value) = match head::split_header(first) {
             Some((name, _)) => (name.trim_ascii(), &bytes[name.len() + 1..]),

@@ -145,8 +145,12 @@ fn edit_headers(headers: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
     let is_removed = |name: &[u8], by: &[HeaderEdit]| {
         by.iter().any(|edit| edit.removes && edit.name.as_bytes().eq_ignore_ascii_case(name))
     };
-    for header in raw_headers(lines).filter(|header| !is_removed(header.name, edits)) {
-        out.extend_from_slice(header.bytes);
+    if edits.iter().any(|edit| edit.removes) {
+        for header in raw_headers(lines).filter(|header| !is_removed(header.name, edits)) {
+            out.extend_from_slice(header.bytes);
+        }
+    } else {
+        out.extend_from_slice(lines);
     }
     for (at, HeaderEdit { name, value, .. }) in edits.iter().enumerate() {
         if let Some(value) = value.as_ref().filter(|_| !is_removed(name.as_bytes(), &edits[at + 1..])) {
