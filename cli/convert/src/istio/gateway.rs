@@ -6,7 +6,7 @@ mod client_validation;
 
 use super::{NETWORKING, SECURITY};
 use crate::field::{Field, InputObject};
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, list};
 use crate::labels::labels;
 use crate::manifest::{GATEWAY_VERSION, check_manifest, manifest};
 use crate::output::Output;
@@ -134,7 +134,7 @@ fn convert_one<'a>(output: &mut Output<'a>, object: &'a InputObject) -> Option<V
     let left_out = Vec::from_iter(
         others.iter().chain(&mutual).filter(|server| add_server(&mut listeners, server).is_none()),
     );
-    left_out.into_iter().for_each(|server| client_validation::report_exposed_hosts(server, &listeners));
+    left_out.into_iter().for_each(|server| report_exposed_hosts(server, &listeners));
     if listeners.is_empty() {
         return leave_out(&spec, "none of its servers is converted");
     }
@@ -252,6 +252,25 @@ fn add_server<'a>(listeners: &mut Vec<Listener<'a>>, server: &Field<'a>) -> Opti
         }
     }
     Some(())
+}
+
+/// Reports the hosts of a left-out server that another listener of its port may now serve.
+fn report_exposed_hosts(server: &Field<'_>, listeners: &[Listener<'_>]) {
+    if server.object.has_errors() {
+        return;
+    }
+    let port = server.get("port").get("number").integer::<u16>();
+    for text in list(&server.peek()["hosts"]).filter_map(Value::as_str) {
+        let host = HostPattern::parse(text.rsplit('/').next().unwrap_or(text)).unwrap_or(HostPattern::ANY);
+        if let Some(other) =
+            listeners.iter().find(|other| Some(other.port) == port && other.hostname.intersects(&host))
+        {
+            server.widens(format!(
+                "the listener {} may serve {text} without this server's restrictions",
+                other.name
+            ));
+        }
+    }
 }
 
 /// Reports the policies of the pods of Istio's gateway. Without their workload in the input, that is every policy that may be theirs.

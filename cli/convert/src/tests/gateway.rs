@@ -144,3 +144,15 @@ fn a_mutual_server_shares_no_port_with_other_roots_or_none() {
         );
     }
 }
+
+#[test]
+fn a_left_out_server_that_overlaps_a_listener_is_a_widening() {
+    let bound_to_loopback =
+        https(443, "admin.test", "SIMPLE", "a").replace("hosts", "bind: 127.0.0.1, hosts");
+    for left_out in
+        [https(443, "admin.test", "MUTUAL", "a"), https(443, "*", "ISTIO_MUTUAL", "a"), bound_to_loopback]
+    {
+        let result = converted(&[&gateway(&format!("{left_out}, {}", https(443, "*.test", "SIMPLE", "b")))]);
+        assert!(result.findings.iter().any(|it| it.severity == Severity::Widening), "{left_out}");
+    }
+}

@@ -4,8 +4,6 @@
 
 use super::{Listener, leave_out};
 use crate::field::Field;
-use crate::inventory::list;
-use sealane_route::hostname::HostPattern;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -52,25 +50,6 @@ pub(super) fn read_ca<'a>(
         config_map_name(&server.object.name, port),
     ));
     Some(ca)
-}
-
-/// Reports the hosts of a left-out `MUTUAL` server that another listener of its port now serves.
-pub(super) fn report_exposed_hosts(server: &Field<'_>, listeners: &[Listener<'_>]) {
-    if !is_mutual(server) {
-        return;
-    }
-    let port = server.get("port").get("number").integer::<u16>();
-    for text in list(&server.peek()["hosts"]).filter_map(Value::as_str) {
-        let host = HostPattern::parse(text.rsplit('/').next().unwrap_or(text)).unwrap_or(HostPattern::ANY);
-        if let Some(other) =
-            listeners.iter().find(|other| Some(other.port) == port && other.hostname.matches(host.as_str()))
-        {
-            server.widens(format!(
-                "the listener {} serves {text} without this server's client validation",
-                other.name
-            ));
-        }
-    }
 }
 
 /// The Gateway's `spec.tls`, if a listener validates clients. The CRD requires `default`, even if it is empty.
