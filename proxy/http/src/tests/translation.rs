@@ -75,6 +75,16 @@ async fn each_framing_ends_its_stream_and_a_truncated_response_resets_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_start_of_a_truncated_response_arrives_before_the_reset() {
+    let (client, mut app) = http2_to_http1().await;
+    let (response, _) = client.send(Request::get("https://a/"), true);
+    send(&mut app.accept().await, "HTTP/1.1 200 OK|Content-Length: 5||ok").await;
+    let mut body = within(response).await.unwrap().into_body();
+    assert_eq!(within(body.data()).await.unwrap().unwrap(), "ok");
+    assert!(read_body(&mut body).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn clients_share_a_connection_and_a_request_that_meets_its_close_is_repeated() {
     let (proxy, mut app) = TestProxy::edge(UpstreamProtocol::Http1);
     let get = async || Client::new(proxy.connect_edge()).await.send(Request::get("https://a/"), true).0;

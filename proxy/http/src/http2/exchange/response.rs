@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 /// How long a reset waits for the client to take the data that came before it.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 /// How long it waits if the HTTP/2 library already has all of that data.
-const FLUSH_DELAY: Duration = Duration::from_millis(10);
+pub(super) const FLUSH_DELAY: Duration = Duration::from_millis(10);
 
 /// A response whose head was sent to the client.
 pub(super) struct OpenResponse {

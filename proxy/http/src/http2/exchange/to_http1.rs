@@ -1,6 +1,7 @@
 //! Sends an HTTP/2 request to an HTTP/1 backend. The stream acts as a client of the HTTP/1 engine, which applies the plan, and
 //! pools and retries as for any request.
 
+use super::response::FLUSH_DELAY;
 use super::{Exchange, ExchangeError, cancelled, request_error};
 use crate::codec::translate::{decode_response, encode_request};
 use crate::codec::{BodyFraming, ParseError, RequestHead, parse_response};
@@ -94,12 +95,20 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             })
             .await
         };
-        let mut stream = lock(&stream);
-        let in_trailers = stream.writer.as_ref().and_then(|writer| writer.grpc_status);
-        if let Some(status) = in_trailers.or(stream.grpc_status).filter(|_| stream.is_grpc) {
-            report(dispatch, RequestEvent::GrpcStatus(status));
+        let is_complete = {
+            let mut stream = lock(&stream);
+            let in_trailers = stream.writer.as_ref().and_then(|writer| writer.grpc_status);
+            if let Some(status) = in_trailers.or(stream.grpc_status).filter(|_| stream.is_grpc) {
+                report(dispatch, RequestEvent::GrpcStatus(status));
+            }
+            stream.finish(ended)?
+        };
+        if !is_complete {
+            // A reset makes the library discard the stream's unwritten frames, including its head.
+            tokio::time::sleep(FLUSH_DELAY).await;
+            lock(&stream).respond.send_reset(Reason::INTERNAL_ERROR);
         }
-        stream.finish(ended)
+        Ok(())
     }
 }
 
@@ -169,14 +178,11 @@ impl TranslatedStream<'_> {
         Ok(head.len)
     }
 
-    /// Ends the stream. `ended` says whether the upstream ended without an error. A truncated response ends with a reset.
-    fn finish(&mut self, ended: Result<bool, ExchangeError>) -> Result<(), ExchangeError> {
+    /// Ends the stream, or returns `false` if the response is truncated. `ended` says whether the upstream ended without an error.
+    fn finish(&mut self, ended: Result<bool, ExchangeError>) -> Result<bool, ExchangeError> {
         let is_clean = self.error.take().map_or(ended, Err)?;
         let is_complete = |writer: &mut BodyWriter| writer.is_done() || is_clean && writer.close().is_ok();
-        if !self.writer.as_mut().is_some_and(is_complete) {
-            self.respond.send_reset(Reason::INTERNAL_ERROR);
-        }
-        Ok(())
+        Ok(self.writer.as_mut().is_some_and(is_complete))
     }
 }
 
