@@ -3,7 +3,8 @@
 import probe
 from harness import Lab, Results
 
-REQUESTS = ['GET /?query=up{job="api"} 0 length 1', "GET /?query=a<1 0 length 1"]
+AS_BROWSERS_ESCAPE = "GET /?query=up{job=%22a|b%22}[5m]^2 0 length 1"
+REQUESTS = ['GET /?query=up{job="api"} 0 length 1', "GET /?query=a<1 0 length 1", AS_BROWSERS_ESCAPE]
 
 
 def run(lab: Lab) -> Results:
