@@ -224,6 +224,9 @@ impl<'a> ListenerExplainer<'a> {
                 break;
             }
         }
+        if deciding.is_none() && verdicts.iter().any(|verdict| verdict.selected) {
+            found.route.outcome = "the response is 404: the rewritten path would begin with //".to_owned();
+        }
         let total = verdicts.len();
         let listed = verdicts
             .into_iter()
