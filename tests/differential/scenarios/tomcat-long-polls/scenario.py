@@ -10,7 +10,8 @@ POLLS = 75
 
 
 def run(lab: Lab) -> Results:
-    service = tomcat.deploy(lab, protocol=lab.h2c)
+    # The clients of an ingress would share that limit over `lab.h2c`. So it uses HTTP/1.1, as docs/reference/ingress.md advises.
+    service = tomcat.deploy(lab)
     executor = ThreadPoolExecutor(2)
     polls = executor.submit(node_http2.send, lab, [service.address() for _ in range(POLLS)], [{"headers": {":path": "/poll"}}])
     eventually(lambda: sum(service.count_in_logs("poll started")) == POLLS, 30)
