@@ -57,6 +57,8 @@ impl ShareMeter {
         let tolerance = TOLERANCE.min(expected.min(SAMPLE_SIZE - expected) / 2);
         let start = Instant::now();
         loop {
+            // A slow sample may have begun before the change, so only one that begins after the timeout can fail.
+            let is_last = start.elapsed() >= WEIGHT_TIMEOUT;
             let mut count = 0;
             for _ in 0..SAMPLE_SIZE {
                 let greeting: Greeting = self.connection.get_with_marker("share").await?.json()?;
@@ -66,10 +68,7 @@ impl ShareMeter {
             if count.abs_diff(expected) <= tolerance {
                 return Ok(count * 100 / SAMPLE_SIZE);
             }
-            ensure!(
-                start.elapsed() < WEIGHT_TIMEOUT,
-                "{prefix} got {count} of {SAMPLE_SIZE} requests, not {percent} %"
-            );
+            ensure!(!is_last, "{prefix} got {count} of {SAMPLE_SIZE} requests, not {percent} %");
         }
     }
 }
