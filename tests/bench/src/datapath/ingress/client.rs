@@ -74,11 +74,10 @@ impl HttpsTarget {
     /// Waits until the request of every route succeeds. Then checks that a large table matches both host and path.
     pub(super) async fn wait_for_routes(&self, routes: RouteTable) -> Result<()> {
         let count = if routes == RouteTable::Large { ROUTES } else { 1 };
+        let expected: Vec<_> = Route::all().take(count).collect();
         let serves_all = async || {
-            let mut stream = self.connect().await?;
-            for route in Route::all().take(count) {
-                send_request(&mut stream, &route.request(), &mut response_buffer()).await?;
-            }
+            let shares = expected.chunks(ROUTES.div_ceil(CLIENTS));
+            futures::future::try_join_all(shares.map(|share| self.request_each(share))).await?;
             Ok(true)
         };
         wait::until_true("every route answers", STARTUP_TIMEOUT, serves_all).await?;
@@ -87,6 +86,14 @@ impl HttpsTarget {
                 (setup::request(&Route(0).host(), &Route(1).prefix()), response_buffer());
             let outcome = send_request(&mut self.connect().await?, &request, &mut answer).await;
             ensure!(answer.starts_with(b"HTTP/1.1 404"), "the path of another host gets no 404: {outcome:?}");
+        }
+        Ok(())
+    }
+
+    async fn request_each(&self, routes: &[Route]) -> Result<()> {
+        let mut stream = self.connect().await?;
+        for route in routes {
+            send_request(&mut stream, &route.request(), &mut response_buffer()).await?;
         }
         Ok(())
     }
