@@ -210,6 +210,11 @@ impl DeadPeerDetector {
         }
     }
 
+    /// Whether the timer of the next check is running.
+    pub(crate) fn is_active(&self) -> bool {
+        self.looking
+    }
+
     /// Keeps the checks running while a socket is not being read, since nothing else would detect its reset. Call it before
     /// each `poll_fault` during that time.
     pub(crate) fn keep_active(self: Pin<&mut Self>) {

@@ -29,23 +29,56 @@ impl Wake for WakeFlag {
     }
 }
 
+/// A waker that records its wakeups, and passes them on to a task. It stays the same when the task changes.
+pub(crate) struct WakeTracker {
+    flag: Arc<WakeFlag>,
+    waker: Waker,
+    /// A copy of the task's waker that `WakeFlag` holds, so that a changed waker is detected without taking the lock.
+    task: Waker,
+}
+
+impl WakeTracker {
+    /// It begins as woken, so that its futures get their first poll.
+    pub(crate) fn new() -> Self {
+        let task = Waker::noop().clone();
+        let flag = Arc::new(WakeFlag { woken: AtomicBool::new(true), task: Mutex::new(task.clone()) });
+        WakeTracker { waker: Waker::from(Arc::clone(&flag)), flag, task }
+    }
+
+    /// Registers the task, and returns whether a wakeup has come since the last [`Self::take_wake`].
+    #[inline]
+    pub(crate) fn register(&mut self, cx: &Context<'_>) -> bool {
+        if !self.task.will_wake(cx.waker()) {
+            self.task.clone_from(cx.waker());
+            self.flag.task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
+        }
+        self.flag.woken.load(Ordering::Acquire)
+    }
+
+    /// Like [`Self::register`], and clears the wakeup.
+    #[inline]
+    pub(crate) fn take_wake(&mut self, cx: &Context<'_>) -> bool {
+        self.register(cx) && self.flag.woken.swap(false, Ordering::Acquire)
+    }
+
+    /// The context to poll the futures with.
+    pub(crate) fn context(&self) -> Context<'_> {
+        Context::from_waker(&self.waker)
+    }
+}
+
 pin_project! {
     /// A future that is polled once, and then only after its own waker fired.
     pub(crate) struct PollOnWake<F> {
         #[pin]
         future: F,
-        flag: Arc<WakeFlag>,
-        waker: Waker,
-        // A copy of the task's waker that `WakeFlag` holds, so that a changed waker is detected without taking the lock.
-        task: Waker,
+        wakes: WakeTracker,
     }
 }
 
 /// Wraps a future so that wakeups of other futures in its task do not poll it.
 pub(crate) fn poll_on_wake<F: Future>(future: F) -> PollOnWake<F> {
-    let task = Waker::noop().clone();
-    let flag = Arc::new(WakeFlag { woken: AtomicBool::new(true), task: Mutex::new(task.clone()) });
-    PollOnWake { future, waker: Waker::from(Arc::clone(&flag)), flag, task }
+    PollOnWake { future, wakes: WakeTracker::new() }
 }
 
 impl PollOnWake<Sleep> {
@@ -53,7 +86,7 @@ impl PollOnWake<Sleep> {
     pub(crate) fn restart(self: Pin<&mut Self>, duration: Duration) {
         let this = self.project();
         this.future.reset(Instant::now() + duration);
-        this.flag.woken.store(true, Ordering::Release);
+        this.wakes.flag.woken.store(true, Ordering::Release);
     }
 }
 
@@ -62,14 +95,10 @@ impl<F: Future> Future for PollOnWake<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
-        if !this.task.will_wake(cx.waker()) {
-            this.task.clone_from(cx.waker());
-            this.flag.task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
-        }
-        if !this.flag.woken.load(Ordering::Relaxed) || !this.flag.woken.swap(false, Ordering::Acquire) {
+        if !this.wakes.take_wake(cx) {
             return Poll::Pending;
         }
-        this.future.poll(&mut Context::from_waker(this.waker))
+        this.future.poll(&mut this.wakes.context())
     }
 }
 

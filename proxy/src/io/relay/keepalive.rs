@@ -75,6 +75,11 @@ impl Keepalive {
         Keepalive { state: IdleState::default(), timer, is_stopped: false }
     }
 
+    /// Whether the timer of the next check is running.
+    pub(crate) fn is_active(&self) -> bool {
+        !self.is_stopped
+    }
+
     /// Ready when a ping was queued, which the caller must flush. `moved` counts the bytes so far.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UndialableReason, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::dead_peer::DeadPeerDetector;
-use crate::io::poll_on_wake::{PollOnWake, poll_on_wake, until};
+use crate::io::poll_on_wake::{WakeTracker, until};
 use crate::io::relay::keepalive::Keepalive;
 use crate::io::relay::{RelayError, RelaySide, ReplayBuffer, relay};
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
@@ -62,7 +62,11 @@ pub(super) struct ConnectRequest {
 
 struct HttpUpstream {
     /// Migrates the stream on request, and completes when the connection is revoked. `None` after that.
-    supervisor: Option<Pin<Box<PollOnWake<BoxFuture<'static, RevocationReason>>>>>,
+    supervisor: Option<BoxFuture<'static, RevocationReason>>,
+    /// The waker of the supervisor and the liveness timers. Each request may come from another task, and registers only here.
+    wakes: WakeTracker,
+    /// Whether both liveness timers are running, so that they need no poll until the next wakeup.
+    are_timers_running: bool,
     upstream: Upstream,
     record: UpstreamRecord,
     /// Whether the connection reached the picked endpoint. One that failed over to another is not pooled.
@@ -180,7 +184,9 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         call.supervise(&context, dial, &connection, migration).await
     });
     Ok(Box::new(HttpUpstream {
-        supervisor: Some(Box::pin(poll_on_wake(supervisor))),
+        supervisor: Some(supervisor),
+        wakes: WakeTracker::new(),
+        are_timers_running: false,
         is_picked: index == target.choice
             && opened.reached.slot.is_none_or(|slot| slot.number() == target.slot),
         is_established: opened.upstream.is_accepted(),
@@ -309,7 +315,13 @@ impl HttpUpstream {
     /// Fails once the connection is revoked.
     fn poll_supervisor(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if let Some(supervisor) = &mut self.supervisor {
-            let Poll::Ready(revoked) = supervisor.as_mut().poll(cx) else { return Ok(()) };
+            if !self.wakes.take_wake(cx) {
+                return Ok(());
+            }
+            self.are_timers_running = false;
+            let Poll::Ready(revoked) = supervisor.as_mut().poll(&mut self.wakes.context()) else {
+                return Ok(());
+            };
             (self.supervisor, self.record.failure) = (None, Some(RelayFailure::revoked(revoked)));
             self.upstream.abort();
         }
@@ -318,27 +330,26 @@ impl HttpUpstream {
 
     /// While a connection outside a session waits for data: pings it, and is ready if its peer is dead.
     fn poll_liveness(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        if self.upstream.descriptor().is_none() {
+        if self.upstream.descriptor().is_none() || !self.wakes.register(cx) && self.are_timers_running {
             return Poll::Pending;
         }
-        let moved = self.record.totals();
+        let (moved, timers) = (self.record.totals(), &mut self.wakes.context());
         let DedicatedState { dead_peer, keepalive, .. } =
             self.dedicated.get_or_insert_with(|| DedicatedState {
                 since: Instant::now(),
                 dead_peer: Box::pin(DeadPeerDetector::new()),
                 keepalive: Keepalive::new(),
             });
-        while let Poll::Ready(pinged) = keepalive.poll_ping(&mut self.upstream, moved, cx) {
+        while let Poll::Ready(pinged) = keepalive.poll_ping(&mut self.upstream, moved, timers) {
             if let Err(error) = pinged {
                 return Poll::Ready(error);
             }
             // The next read or write reports a failure.
             let _ = Pin::new(&mut self.upstream).poll_flush(cx);
         }
-        dead_peer
-            .as_mut()
-            .poll_fault(moved, [self.upstream.descriptor(), None], cx)
-            .map(|(_, fault)| fault.into())
+        let fault = dead_peer.as_mut().poll_fault(moved, [self.upstream.descriptor(), None], timers);
+        self.are_timers_running = dead_peer.is_active() && keepalive.is_active();
+        fault.map(|(_, fault)| fault.into())
     }
 
     fn check<T>(&mut self, result: io::Result<T>) -> io::Result<T> {
