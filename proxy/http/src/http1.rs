@@ -503,6 +503,12 @@ async fn checkout(
     let (pool, endpoint) = steps::pick(dispatch).map_err(AfterRequest::Reply)?;
     let (mut lease, pooled) = upstreams.pooled.checkout(pool, scope);
     if let Some(stream) = pooled {
+        // Under load, an ingress prepares all ready requests first, and then writes them in a row, which takes less CPU time.
+        // Only a repeatable request waits for that, because the server may close the connection meanwhile.
+        let may_wait = request.limits.edge.is_some() && scope == ReuseScope::AnyClient;
+        if may_wait && lease.is_in_burst && stream.has_own_socket() {
+            tokio::task::yield_now().await;
+        }
         return Ok(Upstream { stream, lease: Some(lease), is_pinned: false });
     }
     let mut connecting = dispatch.selector().connect(&endpoint);

@@ -34,6 +34,11 @@ pub trait UpstreamStream: AsyncBufRead + AsyncWrite + Any + Unpin + Send {
         None
     }
 
+    /// Whether each write is a system call. The streams of a session share their writes.
+    fn has_own_socket(&self) -> bool {
+        false
+    }
+
     /// Whether the connection may carry another request.
     fn is_reusable(&mut self) -> bool;
 

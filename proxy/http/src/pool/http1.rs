@@ -126,9 +126,15 @@ impl PoolClient {
         self.profile.needs_own_connection |= scope == ReuseScope::OwnClient;
         let now = Instant::now();
         loop {
-            let Some(mut idle) = pool.http1.state().take(self.profile, scope, now) else { break };
+            let (mut idle, is_in_burst) = {
+                let mut state = pool.http1.state();
+                let Some(idle) = state.take(self.profile, scope, now) else { break };
+                (idle, state.on_checkout(now))
+            };
             if is_quiet(&mut *idle.stream) && idle.stream.is_reusable() {
-                return (PoolLease::new(pool, now, Some(idle.last_use)), Some(idle.stream));
+                let mut lease = PoolLease::new(pool, now, Some(idle.last_use));
+                lease.is_in_burst = is_in_burst;
+                return (lease, Some(idle.stream));
             }
             close(&pool, idle);
         }
@@ -179,12 +185,22 @@ pub(crate) struct PoolLease {
     unanswered: Option<UnansweredId>,
     connect_time: Duration,
     is_cancelled: bool,
+    /// Whether another request took a connection from the pool just before.
+    pub(crate) is_in_burst: bool,
 }
 
 impl PoolLease {
     fn new(pool: Arc<ConnectionPool>, checked_out: Instant, last_use: Option<ConnectionUse>) -> Self {
         let connect_time = last_use.map(|last| last.connect_time).unwrap_or_default();
-        PoolLease { pool, checked_out, last_use, unanswered: None, connect_time, is_cancelled: false }
+        PoolLease {
+            pool,
+            checked_out,
+            last_use,
+            unanswered: None,
+            connect_time,
+            is_cancelled: false,
+            is_in_burst: false,
+        }
     }
 
     pub(crate) fn is_reused(&self) -> bool {

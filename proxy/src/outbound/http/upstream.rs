@@ -366,6 +366,10 @@ impl UpstreamStream for HttpUpstream {
         self.record.refusal.clone()
     }
 
+    fn has_own_socket(&self) -> bool {
+        self.upstream.descriptor().is_some()
+    }
+
     fn is_reusable(&mut self) -> bool {
         let (Ok(dial), true) = (&self.record.choice.dial, self.is_picked) else { return false };
         if self.record.failure.is_some() || self.record.test.is_some() || self.record.context.drain.draining()

@@ -40,6 +40,8 @@ const INITIAL_EXCHANGE_TIME: Duration = Duration::from_millis(100);
 const MAX_EXCHANGE_TIME: Duration = Duration::from_millis(500);
 /// How long the pool remembers a queued connection, or an unannounced close.
 const OBSERVATION_TTL: Duration = Duration::from_secs(2);
+/// Checkouts that follow each other within this time form a burst.
+const MAX_BURST_GAP: Duration = Duration::from_micros(100);
 
 /// What the pool needs to know about a client connection.
 #[derive(Debug, Clone, Copy)]
@@ -142,6 +144,7 @@ pub(super) struct PoolState<S> {
     /// Until when the server counts as short of workers.
     saturated_until: Option<Instant>,
     next_rotation: Option<Instant>,
+    last_checkout: Option<Instant>,
     /// The connections that the caller must close.
     pub(super) evicted: Vec<IdleConnection<S>>,
     /// When the caller must call [`Self::on_timer`]; `None` if the pool may be dropped.
@@ -158,6 +161,7 @@ impl<S> Default for PoolState<S> {
             exchange_time: None,
             saturated_until: None,
             next_rotation: None,
+            last_checkout: None,
             evicted: Vec::new(),
             deadline: None,
         }
@@ -165,6 +169,11 @@ impl<S> Default for PoolState<S> {
 }
 
 impl<S> PoolState<S> {
+    /// Notes a checkout, and returns whether it continues a burst.
+    pub(super) fn on_checkout(&mut self, now: Instant) -> bool {
+        self.last_checkout.replace(now).is_some_and(|last| now < last + MAX_BURST_GAP)
+    }
+
     /// Takes the most recently used connection that a request may use. One that another client needs is the last choice.
     pub(super) fn take(
         &mut self,
@@ -349,5 +358,18 @@ impl<S> PoolState<S> {
 
     fn schedule(&mut self, at: Instant) {
         self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_between_checkouts_ends_a_burst() {
+        let (mut state, start) = (PoolState::<()>::default(), Instant::now());
+        let bursts =
+            [0, 60, 120, 1000].map(|micros| state.on_checkout(start + Duration::from_micros(micros)));
+        assert_eq!(bursts, [false, true, true, false]);
     }
 }
