@@ -15,6 +15,8 @@ use std::time::Duration;
 /// The image name in the suite's manifests, without its tag.
 const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/conformance/echo-basic";
 const SUITE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// After its last test, the suite deletes a namespace with dozens of pods. One small node needs more than the default 30 s.
+const DELETE_TIMEOUT: &str = "-timeout-config-overrides=DeleteTimeout:180";
 /// Each profile, with the number of its core tests.
 const PROFILES: [(&str, u64); 4] =
     [("GATEWAY-HTTP", 40), ("GATEWAY-GRPC", 17), ("GATEWAY-TLS", 21), ("GATEWAY-TCP", 20)];
@@ -56,7 +58,8 @@ fn gateway_api_gateway_suite_passes() {
 
         let profiles = format!("-conformance-profiles={}", PROFILES.map(|(name, _)| name).join(","));
         let usable = format!("-usable-address={USABLE_ADDRESS}");
-        let options = ["-gateway-class=small", &profiles, &usable, "-unusable-address=192.0.2.2"];
+        let options =
+            ["-gateway-class=small", &profiles, &usable, "-unusable-address=192.0.2.2", DELETE_TIMEOUT];
         let result = tokio::select! {
             result = SuiteRun::of(&environment, &options, SUITE_TIMEOUT) => result?,
             Err(error) = run_load_balancer(&environment, &plans[0]) => return Err(error),
