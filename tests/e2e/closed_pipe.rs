@@ -39,6 +39,9 @@ fn serve_empty_cluster(listener: &TcpListener) {
                 let routes = json!({"name": "httproutes", "singularName": "", "kind": "HTTPRoute", "namespaced": true, "verbs": []});
                 (200, json!({"groupVersion": "gateway.networking.k8s.io/v1", "resources": [routes]}))
             }
+            () if head.contains("accessreviews") => {
+                (201, json!({"metadata": {}, "spec": {}, "status": {"allowed": true}}))
+            }
             () if head.contains("routes") => failure(403, "Forbidden"),
             () if head.contains("labelSelector") || head.contains("limit=") => {
                 (200, json!({"metadata": {}, "items": []}))
@@ -46,6 +49,8 @@ fn serve_empty_cluster(listener: &TcpListener) {
             () => failure(404, "NotFound"),
         };
         write!(stream, "HTTP/1.1 {code} \r\nConnection: close\r\n\r\n{body}").ok();
+        // Closing with an unread request body would reset the connection.
+        stream.shutdown(Shutdown::Write).and_then(|()| std::io::copy(&mut stream, &mut std::io::sink())).ok();
     }
 }
 
