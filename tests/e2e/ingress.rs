@@ -73,14 +73,17 @@ fn a_gateway_follows_its_routes_and_certificates() {
         tokio::try_join!(east.start_pod(client), export_versions(lab, &mut west))?;
         let mut inside = open_meter(east.pod("client")?.calls("shop/cart:80")?).await?;
         let mut gateway = LocalIngress::start(&east, lab.address(8, 101), "cart").await?;
+        open_meter(gateway.socket(HTTP_PORT)).await?.wait_for_share("west/cart-v1", 100).await?;
+        pipeline::check_previews(&federation, &lab.path().join("route.yaml")).await?;
+        pipeline::check_foreign_routes_are_refused(&federation, &east, &lab.path().join("route.yaml"))
+            .await?;
+
+        // These connections open only now, because the checks above can outlast the Gateway's idle timeout.
         let mut outside = open_meter(gateway.socket(HTTP_PORT)).await?;
         outside.wait_for_share("west/cart-v1", 100).await?;
         let mut open = gateway.connect().await?;
         ensure!(responder(&mut open).await? == "west/cart-v1");
 
-        pipeline::check_previews(&federation, &lab.path().join("route.yaml")).await?;
-        pipeline::check_foreign_routes_are_refused(&federation, &east, &lab.path().join("route.yaml"))
-            .await?;
         east.apply("canary", CANARY)?;
         inside.wait_for_share("west/cart-v2", 100).await?;
         outside.wait_for_share("west/cart-v2", 100).await?;
