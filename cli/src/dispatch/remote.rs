@@ -42,7 +42,8 @@ impl HubCluster {
         );
         ensure!(
             !matches!(command, Command::Check(args) if args.url.ca_file.is_some()),
-            "with {FEDERATION_CONTEXT_FLAG} the request is sent from a server's pod, which cannot read the local --ca-file"
+            "with {FEDERATION_CONTEXT_FLAG} the request is sent from a server's pod, which cannot read the local --ca-file: \
+             create credentials with `sealane admin create`, and give --credentials instead"
         );
         let mut backup = None;
         if matches!(command, Command::Backup(_)) {
