@@ -49,6 +49,8 @@ pub(crate) struct AppliedConfig<'a> {
 
 impl AppliedConfig<'_> {
     /// The configuration to save before `delta` is applied; `None` if the delta cannot exclude a caller.
+    ///
+    /// It lacks the key sets and the Gateway, which must first be merged with those in use.
     pub(crate) fn write_ahead(&self, delta: &wire::ProxyDelta) -> Option<wire::ProxyDelta> {
         // The next batch saves the other deletes, because a proxy may keep an import or a local address for longer.
         let admits_callers = |key: &ConfigKey| matches!(key, ConfigKey::Inbound(_) | ConfigKey::Peer(_));
@@ -68,12 +70,23 @@ impl AppliedConfig<'_> {
         if !may_exclude {
             return None;
         }
-        let mut items = self.items.clone();
-        items.retain(|key, _| !(deleted.contains(key) || delta.full && admits_callers(key)));
-        let mut saved = wire::ProxyDelta { full: true, deletes: Vec::new(), origins: None, ..delta.clone() };
-        items.extend(saved.upserts.drain(..).filter_map(|item| Some((item_key(&item)?, item))));
-        saved.upserts.extend(items.into_values());
-        Some(saved)
+        let is_kept = |key: &ConfigKey| !(deleted.contains(key) || delta.full && admits_callers(key));
+        let kept = self.items.iter().filter(|(key, _)| is_kept(key));
+        let mut items: BTreeMap<_, _> = kept.map(|(key, item)| (key.clone(), item)).collect();
+        items.extend(delta.upserts.iter().filter_map(|item| Some((item_key(item)?, item))));
+        Some(wire::ProxyDelta {
+            full: true,
+            upserts: items.into_values().cloned().collect(),
+            mesh: delta.mesh.clone(),
+            own_access: delta.own_access.clone(),
+            unlisted_access: delta.unlisted_access.clone(),
+            authorizers: delta.authorizers.clone(),
+            deletes: Vec::new(),
+            origins: None,
+            key_sets: None,
+            ingress: None,
+            ..*delta
+        })
     }
 
     fn changes_pod_policies(&self, delta: &wire::ProxyDelta) -> bool {
@@ -163,6 +176,9 @@ mod tests {
         let applied = AppliedConfig { settings: wire::ProxyDelta::default(), items, saved_targets, keys };
         let deletes =
             vec![wire::ProxyItemKey { kind: Some(wire::proxy_item_key::Kind::Inbound(service().to_wire())) }];
+        let ingress = |gateway| {
+            Some(wire::IngressDelta { gateway, virtual_hosts: vec![vec![1]], ..Default::default() })
+        };
         for (delta, waits) in [
             (wire::ProxyDelta { mtls: wire::Mtls::Permissive.into(), ..same() }, false),
             (upsert(&["east", "west"], &[1, 4], &[5]), false),
@@ -173,11 +189,18 @@ mod tests {
             (wire::ProxyDelta { own_access: Some(Default::default()), ..same() }, true),
             (wire::ProxyDelta { key_sets: Some(key_sets("old", Some(2))), ..same() }, false),
             (wire::ProxyDelta { key_sets: Some(key_sets("new", Some(2))), ..same() }, true),
+            (wire::ProxyDelta { ingress: ingress(None), ..same() }, false),
+            (wire::ProxyDelta { ingress: ingress(Some(Vec::new())), ..same() }, true),
             (wire::ProxyDelta { deletes, ..Default::default() }, true),
             (wire::ProxyDelta { full: true, ..Default::default() }, true),
         ] {
-            let expected =
-                waits.then(|| wire::ProxyDelta { full: true, deletes: Vec::new(), ..delta.clone() });
+            let expected = waits.then(|| wire::ProxyDelta {
+                full: true,
+                deletes: Vec::new(),
+                key_sets: None,
+                ingress: None,
+                ..delta.clone()
+            });
             assert_eq!(applied.write_ahead(&delta), expected, "{delta:?}");
         }
     }

@@ -474,15 +474,10 @@ impl DiscoveryClient {
         if !self.agent_has(hello::FEATURE_DENY_RULES) {
             rollback_guard::apply(&mut delta, self.empty_delta(), self.items.values());
         }
-        // Keep the routes, which can take megabytes, out of the copy that `write_ahead` makes.
-        let hosts = delta.ingress.as_mut().map(|ingress| std::mem::take(&mut ingress.virtual_hosts));
         let write_ahead = self.store.as_ref().and_then(|_| {
             let (items, saved_targets, keys) = (&self.items, &self.saved_targets, &self.current.key_sets);
             AppliedConfig { settings: self.empty_delta(), items, saved_targets, keys }.write_ahead(&delta)
         });
-        if let Some((ingress, hosts)) = delta.ingress.as_mut().zip(hosts) {
-            ingress.virtual_hosts = hosts;
-        }
         let checked = self.check(delta)?;
         if let Some(mut saved) = write_ahead {
             saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
