@@ -6,8 +6,9 @@
 //! A proxy must not load a policy whose required features it lacks. Older proxies do not read that list, but they ignore a file with
 //! an unknown checksum. So the format's version is the number of times that SHA-256 is applied.
 
+use super::items::ingress::IngressItems;
 use prost::Message;
-use sealane_proto::agent::v1::{ProxyDelta, ProxyWelcome};
+use sealane_proto::agent::v1::{IngressDelta, ProxyDelta, ProxyWelcome};
 use sealane_proto::hello::{FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES};
 use sealane_proto::required_features;
 use sealane_runtime::error_text::describe_io_error;
@@ -18,6 +19,8 @@ use std::path::{Path, PathBuf};
 const SAVED_CONFIG_FILE: &str = "config.bin";
 const CHECKSUM_LEN: usize = 32;
 const MAX_FILE_SIZE: u64 = 256 * 1024 * 1024;
+/// An upper bound for the Protobuf tags and lengths around one virtual host, and for the length of the delta.
+const MAX_FRAMING_LEN: usize = 12;
 
 /// Reads and writes the saved configuration file.
 #[derive(Debug, Clone)]
@@ -54,14 +57,20 @@ impl ConfigStore {
     }
 
     /// Saves the configuration, and returns whether that worked. It blocks on fsync, so do not call it on a runtime worker.
-    pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) -> bool {
+    pub(crate) fn save(
+        &self,
+        welcome: &ProxyWelcome,
+        mut delta: ProxyDelta,
+        ingress: Option<&IngressItems>,
+    ) -> bool {
+        delta.ingress = ingress.map(IngressItems::to_wire_without_hosts);
         if !self.holds_keys && delta.ingress.as_ref().is_some_and(|ingress| !ingress.certificates.is_empty())
         {
             // A restarted ingress must wait for its keys, so it needs no other part either.
             self.delete();
             return true;
         }
-        let written = file::write(&self.path, &encode(welcome, delta), FileAccess::Private);
+        let written = file::write(&self.path, &encode(welcome, &delta, ingress), FileAccess::Private);
         written.inspect_err(|error| tracing::warn!(%error, "cannot save the configuration")).is_ok()
     }
 
@@ -78,12 +87,24 @@ impl ConfigStore {
     }
 }
 
-fn encode(welcome: &ProxyWelcome, delta: &ProxyDelta) -> Vec<u8> {
-    // One buffer, because the routes of a Gateway can take megabytes.
+/// Encodes the file, and adds the virtual hosts of `ingress` to the delta. They can take megabytes, so they are serialized one at
+/// a time into a single buffer.
+fn encode(welcome: &ProxyWelcome, delta: &ProxyDelta, ingress: Option<&IngressItems>) -> Vec<u8> {
+    const GROWS: &str = "a Vec grows as needed";
     let mut bytes = [&[0; CHECKSUM_LEN][..], &welcome.encode_length_delimited_to_vec()].concat();
-    let length = delta.encoded_len();
-    bytes.reserve_exact(prost::length_delimiter_len(length) + length);
-    delta.encode_length_delimited(&mut bytes).expect("a Vec grows as needed");
+    let delta_start = bytes.len();
+    let lengths =
+        ingress.into_iter().flat_map(IngressItems::host_message_lengths).chain([delta.encoded_len()]);
+    bytes.reserve_exact(lengths.map(|length| length + MAX_FRAMING_LEN).sum());
+    delta.encode(&mut bytes).expect(GROWS);
+    // A Protobuf decoder merges concatenated messages, and appends their repeated fields.
+    for host in ingress.into_iter().flat_map(IngressItems::host_messages) {
+        let part = IngressDelta { virtual_hosts: vec![host], ..IngressDelta::default() };
+        ProxyDelta { ingress: Some(part), ..ProxyDelta::default() }.encode(&mut bytes).expect(GROWS);
+    }
+    let mut delimiter = Vec::<u8>::new();
+    prost::encode_length_delimiter(bytes.len() - delta_start, &mut delimiter).expect(GROWS);
+    bytes.splice(delta_start..delta_start, delimiter);
     let (checksum, body) = bytes.split_at_mut(CHECKSUM_LEN);
     checksum.copy_from_slice(&checksums(body)[format_version(delta) - 1]);
     bytes
@@ -128,11 +149,39 @@ mod tests {
         assert_eq!(store.load(), None);
         let welcome = ProxyWelcome { cluster: "west".into(), ..ProxyWelcome::default() };
         let delta = ProxyDelta { version: 7, full: true, ..ProxyDelta::default() };
-        assert!(store.save(&welcome, &delta));
+        assert!(store.save(&welcome, delta.clone(), None));
         assert_eq!(store.load(), Some((welcome.clone(), delta.clone())));
-        let mut bytes = encode(&welcome, &delta);
+        let mut bytes = encode(&welcome, &delta, None);
         *bytes.last_mut().unwrap() ^= 1;
         assert_eq!(decode(&bytes), None);
+    }
+
+    #[test]
+    fn valid_and_invalid_virtual_hosts_are_saved_as_they_were_received() {
+        use sealane_ingress::config::{GatewayConfig, VirtualHost};
+        use sealane_route::kind::ObjectKind;
+        use serde_json::{from_value, json, to_vec};
+        let key = |hostname: &str| json!({"listener": "web", "hostname": hostname});
+        let rule = json!({"route": "shop/web", "index": 0, "matches": [], "server_names": [], "backends": [],
+            "filters": {"mirrors": []}, "timeouts": {"request": "1500ms"}});
+        let valid =
+            json!({"key": key("a.test"), "tables": [{"kind": ObjectKind::HttpRoute, "rules": [rule]}]});
+        let valid: VirtualHost = from_value(valid).unwrap();
+        let invalid = json!({"key": key("b.test"), "tables": [], "later": true});
+        let sent = IngressDelta {
+            gateway: Some(to_vec(&GatewayConfig::default()).unwrap()),
+            virtual_hosts: vec![to_vec(&valid).unwrap(), to_vec(&invalid).unwrap()],
+            ..IngressDelta::default()
+        };
+        let items = IngressItems::merge(None, sent.clone(), true).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let store = ConfigStore::new(directory.path());
+        let delta = ProxyDelta { version: 7, full: true, ..ProxyDelta::default() };
+        assert!(store.save(&ProxyWelcome::default(), delta.clone(), Some(&items)));
+        assert_eq!(store.load().unwrap().1, ProxyDelta { ingress: Some(sent.clone()), ..delta });
+
+        let resynced = IngressItems::merge(Some(&items), sent, true).unwrap();
+        assert!(std::sync::Arc::ptr_eq(&items.hosts[&valid.key], &resynced.hosts[&valid.key]));
     }
 
     #[test]
@@ -160,7 +209,7 @@ mod tests {
                 vec![AccessPolicy { mode: mode.into(), required_features, ..AccessPolicy::default() }];
             let mesh = Some(MeshConfig { access, ..MeshConfig::default() });
             let delta = ProxyDelta { mesh, revision: Some(Default::default()), ..ProxyDelta::default() };
-            let bytes = encode(&ProxyWelcome::default(), &delta);
+            let bytes = encode(&ProxyWelcome::default(), &delta, None);
             assert_eq!((1..version).fold(sha256(&bytes[32..]), |sum, _| sha256(&sum)), bytes[..32]);
             assert_eq!(decode(&bytes), Some((ProxyWelcome::default(), delta.clone())));
             assert_eq!(ConfigDelta::parse(delta).is_err(), version == 3);

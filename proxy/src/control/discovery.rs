@@ -484,10 +484,9 @@ impl DiscoveryClient {
             saved.key_sets = checked.key_sets.clone().or_else(|| self.current.key_sets.to_wire());
             saved.authorizers =
                 saved.authorizers.or_else(|| self.authorizers.clone().filter(|_| !checked.change.full));
-            saved.ingress =
-                checked.change.ingress.as_ref().or(self.builder.ingress_items()).map(IngressItems::to_wire);
+            let ingress = checked.change.ingress.as_ref().or(self.builder.ingress_items()).cloned();
             self.finish_save().await;
-            self.start_write(saved, true);
+            self.start_write(saved, ingress, true);
             self.finish_save().await;
         }
         self.commit(checked)
@@ -664,29 +663,24 @@ impl DiscoveryClient {
         if self.save_at.take().is_some() && self.store.is_some() {
             let upserts = self.items.values().cloned().collect();
             let (key_sets, authorizers) = (self.current.key_sets.to_wire(), self.authorizers.clone());
-            let ingress = self.builder.ingress_items().map(IngressItems::to_wire);
-            self.start_write(
-                wire::ProxyDelta {
-                    full: true,
-                    upserts,
-                    key_sets,
-                    authorizers,
-                    ingress,
-                    ..self.empty_delta()
-                },
-                false,
-            );
+            let delta = wire::ProxyDelta { full: true, upserts, key_sets, authorizers, ..self.empty_delta() };
+            self.start_write(delta, self.builder.ingress_items().cloned(), false);
         }
     }
 
     /// Replaces the saved configuration. If that fails, it is retried later, and a file that may admit excluded callers is deleted.
-    fn start_write(&mut self, delta: wire::ProxyDelta, excludes_callers: bool) {
+    fn start_write(
+        &mut self,
+        delta: wire::ProxyDelta,
+        ingress: Option<IngressItems>,
+        excludes_callers: bool,
+    ) {
         let Some(store) = self.store.clone() else { return };
         let (welcome, targets) = (self.welcome.clone(), SavedTargets::of(&delta));
         let must_replace = excludes_callers || self.saved_targets.has_outdated_address(&targets);
         self.saved_targets.extend(&targets);
         self.saving.spawn_blocking(move || {
-            let is_saved = store.save(&welcome, &delta);
+            let is_saved = store.save(&welcome, delta, ingress.as_ref());
             if must_replace && !is_saved {
                 store.delete();
             }

@@ -13,6 +13,7 @@ use sealane_ingress::settings::IngressSettings;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
+use sealane_trust::sha256;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,6 +35,16 @@ impl<M, T> fmt::Debug for Item<M, T> {
 /// Items by their key. An invalid item is reported, and counts as absent.
 type ItemMap<K, M, T> = OrdMap<K, Arc<Item<M, Result<T, InvalidMessage>>>>;
 
+/// What is kept of a virtual host's message. A valid host is saved from its tables, so that its routes are in memory only once.
+pub(crate) struct HostMessage {
+    digest: [u8; 32],
+    length: usize,
+    /// The message if it is invalid, and otherwise empty.
+    unparsed: Vec<u8>,
+}
+
+type HostItem = Item<HostMessage, Result<HostTables, InvalidMessage>>;
+
 /// The listeners and settings.
 pub(crate) struct GatewayItem {
     pub(crate) listeners: Arc<[Listener]>,
@@ -52,7 +63,7 @@ pub(crate) struct BackendItem {
 #[derive(Debug, Clone)]
 pub(crate) struct IngressItems {
     pub(crate) gateway: Arc<Item<Vec<u8>, GatewayItem>>,
-    pub(crate) hosts: ItemMap<VirtualHostKey, Vec<u8>, HostTables>,
+    pub(crate) hosts: ItemMap<VirtualHostKey, HostMessage, HostTables>,
     pub(crate) certificates: ItemMap<String, wire::IngressCertificate, Arc<CertifiedKey>>,
     pub(crate) backends: ItemMap<ServiceKey, wire::IngressBackend, BackendItem>,
     rate_limit: Option<wire::RateLimit>,
@@ -96,11 +107,7 @@ impl IngressItems {
         }
         for message in delta.virtual_hosts {
             let KeyOnly { key } = json(&message, "ingress.virtual_hosts")?;
-            let item = reuse_or_parse(previous.and_then(|it| it.hosts.get(&key)), message, |message| {
-                // A clone has no spare capacity, while each parsed list has room for at least four items.
-                json(message, &format!("the routes of {}", key.hostname))
-                    .map(|host: VirtualHost| index_tables(VirtualHost::clone(&host)))
-            });
+            let item = reuse_or_parse_host(previous.and_then(|it| it.hosts.get(&key)), &key, message);
             hosts.insert(key, item);
         }
         for message in delta.certificates {
@@ -141,11 +148,24 @@ impl IngressItems {
         hosts.chain(certificates).chain(backends).flatten().next()
     }
 
-    /// A full delta with all items, including the private keys.
-    pub(crate) fn to_wire(&self) -> wire::IngressDelta {
+    /// Serializes the virtual hosts, one at a time.
+    pub(crate) fn host_messages(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.hosts.iter().map(|(key, item)| {
+            let Ok(tables) = &item.parsed else { return item.message.unparsed.clone() };
+            let tables = tables.iter().map(|table| table.routes().clone()).collect();
+            serde_json::to_vec(&VirtualHost { key: key.clone(), tables }).expect("it was parsed from JSON")
+        })
+    }
+
+    /// The length of each virtual host's message, as it was received.
+    pub(crate) fn host_message_lengths(&self) -> impl Iterator<Item = usize> {
+        self.hosts.values().map(|item| item.message.length)
+    }
+
+    /// A full delta with all items but the virtual hosts. It includes the private keys.
+    pub(crate) fn to_wire_without_hosts(&self) -> wire::IngressDelta {
         wire::IngressDelta {
             gateway: Some(self.gateway.message.clone()),
-            virtual_hosts: self.hosts.values().map(|item| item.message.clone()).collect(),
             certificates: self.certificates.values().map(|item| item.message.clone()).collect(),
             backends: self.backends.values().map(|item| item.message.clone()).collect(),
             rate_limit: self.rate_limit.clone(),
@@ -163,6 +183,22 @@ fn reuse_or_parse<M: PartialEq, T>(
         Some(last) if last.message == message => Arc::clone(last),
         _ => Arc::new(Item { parsed: parse(&message), message }),
     }
+}
+
+fn reuse_or_parse_host(
+    last: Option<&Arc<HostItem>>,
+    key: &VirtualHostKey,
+    message: Vec<u8>,
+) -> Arc<HostItem> {
+    let (digest, length) = (sha256(&message), message.len());
+    if let Some(last) = last.filter(|last| last.message.digest == digest) {
+        return Arc::clone(last);
+    }
+    // A clone has no spare capacity, while each parsed list has room for at least four items.
+    let parsed = json(&message, &format!("the routes of {}", key.hostname))
+        .map(|host: VirtualHost| index_tables(VirtualHost::clone(&host)));
+    let unparsed = if parsed.is_ok() { Vec::new() } else { message };
+    Arc::new(Item { message: HostMessage { digest, length, unparsed }, parsed })
 }
 
 fn json<T: DeserializeOwned>(bytes: &[u8], name: &str) -> Result<T, InvalidMessage> {
@@ -219,7 +255,7 @@ mod tests {
         let first = |delta| IngressItems::merge(None, delta, true).unwrap();
         let keep =
             |previous: Option<&IngressItems>| IngressItems::merge(previous, delta(&[81], 100, true), true);
-        let restored = first(keep(Some(&first(delta(&[80], 7, false)))).unwrap().to_wire());
+        let restored = first(keep(Some(&first(delta(&[80], 7, false)))).unwrap().to_wire_without_hosts());
         let gateway = &restored.gateway.parsed;
         assert_eq!((gateway.listeners[0].port, gateway.settings.max_streams), (81, 7));
         assert!(keep(None).is_err() && keep(Some(&first(delta(&[], 100, false)))).is_err());
