@@ -1,4 +1,4 @@
-//! Findings about Gateways: their conditions and those of their routes, their certificates, and whether they have a proxy.
+//! Findings about Gateways: their conditions and those of their routes, their certificates, and whether they have a proxy and an address.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -32,6 +32,14 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a Gateway's first proxy may take to start or to reconnect.
 const NO_PROXY_GRACE_PERIOD_MS: u64 = 30_000;
+/// How long a new Gateway may wait for its objects and its load balancer.
+const PROVISIONING_GRACE_PERIOD_MS: u64 = 120_000;
+/// The reasons for `Programmed=False` that no other finding covers, and their effects.
+const PROVISIONING_FAULTS: [(&str, &str); 3] = [
+    ("AddressNotAssigned", "clients cannot connect through a load balancer"),
+    ("AddressNotUsable", "clients cannot connect to the requested address"),
+    ("NoResources", "its pods or its Service are missing or outdated"),
+];
 /// The longest warning before a certificate expires.
 const MAX_EXPIRY_WARNING_MS: u64 = 21 * 24 * 3_600_000;
 /// The reasons with which a Gateway only repeats the conditions of its listeners.
@@ -43,13 +51,19 @@ pub(crate) async fn watch_gateways(
     proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     publish: impl Fn(Vec<ConfigFinding>),
 ) {
-    let mut unserved = UnservedGateways::default();
+    let (mut unserved, mut unprogrammed) = (PendingFindings::default(), PendingFindings::default());
     loop {
         let Some(state) = ingress.wait_for(Option::is_some).await.ok().and_then(|state| state.clone()) else {
             return std::future::pending().await;
         };
         let translation = &state.translation;
-        let mut findings = unserved.update(translation, &connected_workloads(&proxies.borrow()), now_ms());
+        let without_proxy = missing_proxies(translation, &connected_workloads(&proxies.borrow()));
+        let mut findings = unserved.overdue(without_proxy, NO_PROXY_GRACE_PERIOD_MS, now_ms());
+        findings.extend(unprogrammed.overdue(
+            provisioning_faults(&state),
+            PROVISIONING_GRACE_PERIOD_MS,
+            now_ms(),
+        ));
         findings.extend(
             object_findings(translation).chain(route_findings(translation)).chain(missing_parents(&state)),
         );
@@ -89,31 +103,65 @@ fn connected_workloads(proxies: &BTreeMap<u64, ProxyStatus>) -> BTreeSet<String>
     proxies.values().filter(|proxy| proxy.role == "ingress").filter_map(workload).collect()
 }
 
-/// Since when each Gateway with listeners has had no proxy, in monotonic milliseconds.
+/// Since when each object has had a finding, in monotonic milliseconds.
 #[derive(Default)]
-struct UnservedGateways(BTreeMap<ObjectName, u64>);
+struct PendingFindings(BTreeMap<String, u64>);
 
-impl UnservedGateways {
-    fn update(
+impl PendingFindings {
+    /// Records the current findings, and returns those that have lasted for the grace period.
+    fn overdue(
         &mut self,
-        translation: &Translation,
-        connected: &BTreeSet<String>,
+        mut current: Vec<ConfigFinding>,
+        grace_period_ms: u64,
         now: u64,
     ) -> Vec<ConfigFinding> {
-        let unserved = translation.gateways.iter().filter(|(name, gateway)| {
-            !gateway.config.listeners.is_empty() && !connected.contains(&workload_of(name))
+        let before = std::mem::take(&mut self.0);
+        current.retain(|finding| {
+            let since = before.get(&finding.object).copied().unwrap_or(now);
+            self.0.insert(finding.object.clone(), since);
+            now.saturating_sub(since) >= grace_period_ms
         });
-        self.0 = unserved.map(|(name, _)| (name.clone(), self.0.get(name).copied().unwrap_or(now))).collect();
-        let overdue =
-            self.0.iter().filter(|(_, since)| now.saturating_sub(**since) >= NO_PROXY_GRACE_PERIOD_MS);
-        let cause = "has no proxy that is connected to its agent";
-        let effect = "clients cannot connect, unless a proxy still runs with an old configuration";
-        overdue
-            .map(|(name, _)| {
-                ConfigFinding::new(FindingKind::NoProxy, &format!("Gateway {name}"), "status", cause, effect)
-            })
-            .collect()
+        current
     }
+}
+
+/// The Gateways that have listeners, but no connected proxy.
+fn missing_proxies(translation: &Translation, connected: &BTreeSet<String>) -> Vec<ConfigFinding> {
+    let unserved = translation.gateways.iter().filter(|(name, gateway)| {
+        !gateway.config.listeners.is_empty() && !connected.contains(&workload_of(name))
+    });
+    let cause = "has no proxy that is connected to its agent";
+    let effect = "clients cannot connect, unless a proxy still runs with an old configuration";
+    unserved
+        .map(|(name, _)| {
+            ConfigFinding::new(FindingKind::NoProxy, &format!("Gateway {name}"), "status", cause, effect)
+        })
+        .collect()
+}
+
+/// The faults of the Gateways' Services and Deployments, from the status that the reconciler stores on Kubernetes.
+fn provisioning_faults(state: &IngressState) -> Vec<ConfigFinding> {
+    let finding = |name: &ObjectName| {
+        let conditions = state.objects.get(IngressKind::Gateway, name)?.status["conditions"].as_array()?;
+        let programmed = conditions.iter().find(|condition| condition["type"] == "Programmed")?;
+        let (reason, effect) =
+            PROVISIONING_FAULTS.into_iter().find(|(reason, _)| programmed["reason"] == *reason)?;
+        let cause = format!("is not programmed ({reason}): {}", programmed["message"].as_str()?);
+        Some(ConfigFinding::new(
+            FindingKind::NotServing,
+            &format!("Gateway {name}"),
+            "the parameters",
+            &cause,
+            effect,
+        ))
+    };
+    state
+        .translation
+        .gateways
+        .keys()
+        .filter(|_| state.options.own_namespace.is_some())
+        .filter_map(finding)
+        .collect()
 }
 
 /// The usable certificates of a Gateway, with their Secrets.

@@ -60,12 +60,14 @@ fn each_fault_gives_one_finding() {
 
 #[test]
 fn a_proxy_has_time_to_start_and_to_reconnect() {
-    let (translation, mut unserved) = (translation(), UnservedGateways::default());
+    let (translation, mut unserved) = (translation(), PendingFindings::default());
     for (seconds, proxy, expected) in [(0, "other", 0), (30, "other", 1), (31, "public", 0), (90, "other", 0)]
     {
         let connected = [format!("shop/sealane-ingress-{proxy}")].into();
         assert_eq!(
-            unserved.update(&translation, &connected, seconds * 1_000).len(),
+            unserved
+                .overdue(missing_proxies(&translation, &connected), NO_PROXY_GRACE_PERIOD_MS, seconds * 1_000)
+                .len(),
             expected,
             "after {seconds} s"
         );
@@ -146,4 +148,25 @@ fn an_invalid_secret_pauses_rollouts_and_a_missing_one_does_not() {
     assert_eq!(paused(&index), 0);
     put(&mut index, IngressKind::Secret, json!({"stringData": {"tls.crt": "cut", "tls.key": "cut"}}));
     assert_eq!(paused(&index), 1);
+}
+
+#[test]
+fn a_gateway_is_reported_until_it_has_an_address() {
+    let mut builder = IngressStateBuilder::new(IngressOptions {
+        namespaces: IngressNamespaces::All,
+        own_namespace: sealane_core::name::Namespace::parse("sealane").ok(),
+    });
+    let mut index = ClusterIndex::default();
+    put(&mut index, IngressKind::GatewayClass, json!({"spec": {"controllerName": "sealane.dev/ingress"}}));
+    let spec = json!({"gatewayClassName": "public", "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]});
+    for (status, reason, expected) in [
+        ("False", "Pending", None),
+        ("False", "AddressNotAssigned", Some("is not programmed (AddressNotAssigned): why")),
+        ("True", "Programmed", None),
+    ] {
+        let condition = json!({"type": "Programmed", "status": status, "reason": reason, "message": "why"});
+        put(&mut index, IngressKind::Gateway, json!({"spec": spec, "status": {"conditions": [condition]}}));
+        let found = provisioning_faults(&builder.update(&index, &SharedProxyConfig::default()).unwrap());
+        assert_eq!(found.first().map(|found| found.cause.as_str()), expected);
+    }
 }
