@@ -5,17 +5,17 @@
 use sealane_route::access::RequestPath;
 use std::borrow::Cow;
 
-/// Why a path is refused.
+/// Why a path is refused. The messages go into response headers, where the proxy replaces `%`, `\` and `"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     /// The target is `*`, or has another form without a path.
     #[error("the path does not begin with /")]
     Relative,
     /// Decoding the other escapes could complete this one.
-    #[error("the path has a % without two hexadecimal digits")]
+    #[error("the path has a percent sign without two hexadecimal digits")]
     InvalidEscape,
     /// Some servers end the path there.
-    #[error("the path has a # or %00")]
+    #[error("the path has a # or an encoded NUL byte")]
     Terminator,
     /// As in `/a/..%2Fb` or `/a/..;/b`.
     #[error("the path has a segment that only some servers read as ..")]
@@ -116,6 +116,14 @@ mod tests {
                 expected.map(|path| path.as_bytes().into()),
                 "{path}"
             );
+        }
+    }
+
+    #[test]
+    fn error_messages_need_no_escaping_in_a_header() {
+        for path in ["*", "/%zz", "/%00", "/a/..%2Fb"] {
+            let message = normalize(path.as_bytes(), true).unwrap_err().to_string();
+            assert!(!message.contains(['%', '\\', '"']), "{message}");
         }
     }
 
