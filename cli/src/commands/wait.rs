@@ -122,25 +122,23 @@ pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -
 
 /// The failure for an object that does not exist, unless it may have been applied just before the wait began.
 fn missing_object(check: &RolloutCheck, waited: Duration) -> Option<CommandFailure> {
-    let (grace_period, advice) = match check.absence? {
-        ObjectAbsence::NotFound => (Duration::ZERO, "apply it"),
+    let (grace_period, prefix, advice) = match check.absence? {
+        ObjectAbsence::NotFound => (Duration::ZERO, "", "apply it"),
         ObjectAbsence::CrdNotInstalled => {
-            (NEW_CRD_GRACE_PERIOD, "its CRD is not installed. Install the CRD and apply the object")
+            (NEW_CRD_GRACE_PERIOD, "", "its CRD is not installed. Install the CRD and apply the object")
         }
         ObjectAbsence::NotInManifests => {
-            (NEW_MANIFEST_GRACE_PERIOD, "put a valid manifest into the agent's directory")
+            (NEW_MANIFEST_GRACE_PERIOD, "", "put a valid manifest into the agent's directory")
         }
         ObjectAbsence::GatewayNotFound => {
-            (NEW_MANIFEST_GRACE_PERIOD, "correct its parentRefs, apply the Gateway")
+            (NEW_MANIFEST_GRACE_PERIOD, "the Gateway of ", "correct its parentRefs, apply the Gateway")
         }
     };
-    let subject = match check.absence? {
-        ObjectAbsence::GatewayNotFound => format!("the Gateway of {}", check.subject),
-        _ => check.subject.clone(),
-    };
+    let subject = &check.subject;
     let cluster = check.cluster.as_deref().unwrap_or("any cluster");
-    let message =
-        format!("{subject} does not exist in {cluster}: {advice}, or wait for it with --allow-missing");
+    let message = format!(
+        "{prefix}{subject} does not exist in {cluster}: {advice}, or wait for it with --allow-missing"
+    );
     (waited >= grace_period).then(|| CommandFailure::NotFound(one_line(message)))
 }
 
@@ -177,4 +175,31 @@ fn text(rollout: &Rollout) -> String {
         [check.subject.clone(), or_dash(check.cluster.as_ref()), state, proxies, reason(check)]
     };
     output::table(["what", "cluster", "state", "proxies", "why"], rollout.checks.iter().map(row))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_api::routes::LaggingProxies;
+
+    #[test]
+    fn the_failure_names_the_object_that_is_missing() {
+        for (absence, expected) in [
+            (ObjectAbsence::NotInManifests, "HTTPRoute shop/a does not exist in east"),
+            (ObjectAbsence::GatewayNotFound, "the Gateway of HTTPRoute shop/a does not exist in east"),
+        ] {
+            let check = RolloutCheck {
+                subject: "HTTPRoute shop/a".to_owned(),
+                cluster: Some("east".to_owned()),
+                state: RolloutState::Pending,
+                reason: None,
+                proxies: 0,
+                lagging: LaggingProxies::default(),
+                absence: Some(absence),
+            };
+            assert!(missing_object(&check, Duration::ZERO).is_none());
+            let message = missing_object(&check, NEW_MANIFEST_GRACE_PERIOD).unwrap().to_string();
+            assert!(message.starts_with(expected), "{message}");
+        }
+    }
 }
