@@ -21,6 +21,9 @@ pub struct GatewayConfig {
     pub listeners: Vec<Listener>,
     /// The limits, and the peers whose forwarded headers are believed.
     pub settings: IngressSettings,
+    /// Whether the agent serves no such Gateway. Its proxies are then not ready, unlike those of a Gateway without valid listeners.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_missing: bool,
 }
 
 /// One listener. It owns its host name even while it has no usable certificate, so no other listener gets its requests.

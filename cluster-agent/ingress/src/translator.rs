@@ -227,6 +227,7 @@ fn assemble(
             .cloned()
             .collect(),
         settings: workload.settings.clone(),
+        is_missing: false,
     };
     let certificates =
         listeners.iter().flat_map(|listener| &listener.certificates).chain(&client_certificate.by_name);

@@ -76,6 +76,10 @@ enum NotReady {
     GatewayPortsFailed(String),
     #[error("the ingress cannot open all listeners of its Gateway: {0}")]
     IngressPortsFailed(String),
+    #[error(
+        "the agent does not serve this proxy's Gateway: create it, or check its name, namespace and class"
+    )]
+    GatewayMissing,
 }
 
 impl ProxyAdminState {
@@ -94,6 +98,9 @@ impl ProxyAdminState {
         };
         if !context.current.load().configured() {
             return Err(NotReady::NoConfiguration);
+        }
+        if context.current.load().ingress.as_ref().is_some_and(|gateway| gateway.is_missing) {
+            return Err(NotReady::GatewayMissing);
         }
         if let Some(why) = not_ready_reason(&context.identity.current(), sealane_trust::clock::now()) {
             return Err(NotReady::CertificateExpired(why));

@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_ingress::output::{Certificate, Infrastructure, TranslatedGateway, Translation};
 use sealane_core::name::{PodKey, ServiceKey};
+use sealane_ingress::config::GatewayConfig;
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_route::object::{Target, TargetKind};
@@ -152,7 +153,7 @@ impl SentIngress {
 /// What the proxies of a Gateway get that is missing or not accepted.
 fn empty_gateway() -> Arc<TranslatedGateway> {
     Arc::new(TranslatedGateway {
-        config: Arc::default(),
+        config: Arc::new(GatewayConfig { is_missing: true, ..GatewayConfig::default() }),
         virtual_hosts: OrdMap::new(),
         certificates: BTreeMap::new(),
         backends: BTreeSet::new(),

@@ -12,7 +12,7 @@ use fixture::*;
 use rustls::HandshakeKind::{self, Full, Resumed};
 use rustls::version::{TLS12, TLS13};
 use sealane_ingress::config::ListenerProtocol::{self, Tcp, TlsPassthrough, TlsTerminate};
-use sealane_ingress::config::{BackendRoots, BackendTls, ClientValidation, Listener};
+use sealane_ingress::config::{BackendRoots, BackendTls, ClientValidation, GatewayConfig, Listener};
 use sealane_ingress::settings::IngressSettings;
 use std::io;
 use tokio_rustls::TlsConnector;
@@ -276,4 +276,22 @@ async fn the_previous_routes_keep_the_previous_policies() {
         })
     });
     assert_eq!(snapshots.map(|snapshot| snapshot.own_access.table().is_empty()), [false, true]);
+}
+
+#[tokio::test]
+async fn readiness_needs_a_gateway_but_no_listener() {
+    let delta = |is_missing| {
+        let config = GatewayConfig { is_missing, ..GatewayConfig::default() };
+        wire::IngressDelta { gateway: Some(serde_json::to_vec(&config).unwrap()), ..Default::default() }
+    };
+    let mut ingress = TestIngress::start(delta(true)).await;
+    assert_eq!(get(ingress.admin, "/readyz").await.0, 503);
+    for (is_missing, expected) in [(false, 200), (true, 503)] {
+        ingress.change(delta(is_missing)).await;
+        poll_until_ok(async || {
+            let (status, body) = get(ingress.admin, "/readyz").await;
+            (status == expected).then_some(()).ok_or(body)
+        })
+        .await;
+    }
 }

@@ -81,6 +81,7 @@ impl SnapshotBuilder {
             request_limiter: request_limiter(&gateway.settings, last_snapshot),
             settings: gateway.settings.clone(),
             trusted: gateway.trusted.clone(),
+            is_missing: gateway.is_missing,
             ports,
             listeners: Arc::clone(listeners),
             tls,

@@ -50,6 +50,7 @@ pub(crate) struct GatewayItem {
     pub(crate) listeners: Arc<[Listener]>,
     pub(crate) settings: IngressSettings,
     pub(crate) trusted: Vec<Cidr>,
+    pub(crate) is_missing: bool,
 }
 
 /// A Service of the Gateway's own cluster.
@@ -221,7 +222,12 @@ fn gateway(message: &[u8]) -> Result<GatewayItem, InvalidMessage> {
     let trusted: Result<_, _> =
         config.settings.trusted_proxies.iter().map(|text| text.parse::<Cidr>()).collect();
     let trusted = trusted.map_err(|_| InvalidMessage::new("trustedProxies", "must contain only CIDRs"))?;
-    Ok(GatewayItem { listeners: config.listeners.into(), settings: config.settings, trusted })
+    Ok(GatewayItem {
+        listeners: config.listeners.into(),
+        settings: config.settings,
+        trusted,
+        is_missing: config.is_missing,
+    })
 }
 
 fn certificate(message: &wire::IngressCertificate) -> Result<Arc<CertifiedKey>, InvalidMessage> {

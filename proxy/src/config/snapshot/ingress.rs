@@ -28,6 +28,8 @@ pub(crate) struct IngressSnapshot {
     pub(crate) request_limiter: Arc<RequestLimiter>,
     /// The peers whose forwarded headers and PROXY headers are believed.
     pub(crate) trusted: Vec<Cidr>,
+    /// Whether the agent serves no such Gateway.
+    pub(crate) is_missing: bool,
     /// The ports to listen on.
     pub(crate) ports: OrdMap<u16, PortProtocol>,
     pub(crate) listeners: Arc<[Listener]>,

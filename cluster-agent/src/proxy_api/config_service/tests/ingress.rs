@@ -49,7 +49,7 @@ async fn an_ingress_gets_the_gateway_of_its_own_namespace_once_its_lists_are_com
         let delta = delta_of(&mut replies).await;
         assert!(delta.full && delta.own_access.is_some());
         let config: GatewayConfig = serde_json::from_slice(delta.ingress.unwrap().gateway()).unwrap();
-        assert_eq!(config.listeners.len(), listeners);
+        assert_eq!((config.listeners.len(), config.is_missing), (listeners, namespace == "bank"));
         agent.translate(IngressSync::Forbidden([name(namespace)].into()));
         assert_eq!(replies.message().await.unwrap_err().code(), Code::Unavailable);
     }

@@ -113,7 +113,7 @@ pub(super) fn gateway_delta(
     };
     wire::IngressDelta {
         virtual_hosts: listeners.iter().map(host).collect(),
-        gateway: Some(serde_json::to_vec(&GatewayConfig { listeners, settings }).unwrap()),
+        gateway: Some(serde_json::to_vec(&GatewayConfig { listeners, settings, is_missing: false }).unwrap()),
         ..endpoints_delta(&[app])
     }
 }

@@ -69,7 +69,8 @@ fn gateway_with(route: RoutingObject, backends: Vec<wire::IngressBackend>) -> wi
     let virtual_hosts = listeners.iter().map(host).collect();
     let settings =
         IngressSettings { trusted_proxies: vec!["198.51.100.0/24".to_owned()], ..Default::default() };
-    let gateway = Some(serde_json::to_vec(&GatewayConfig { listeners, settings }).unwrap());
+    let gateway =
+        Some(serde_json::to_vec(&GatewayConfig { listeners, settings, is_missing: false }).unwrap());
     wire::IngressDelta { gateway, virtual_hosts, backends, ..Default::default() }
 }
 
