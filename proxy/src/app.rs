@@ -340,6 +340,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let admin_state = Arc::new(admin::ProxyAdminState {
         context: OnceLock::new(),
         awaits_mesh: AtomicBool::new(false),
+        awaits_gateway: AtomicBool::new(false),
         wait_reason: crate::identity::wait_reason::IdentityWaitReason::default(),
         metrics: Arc::clone(&metrics),
         drain: drain.clone(),
@@ -462,6 +463,12 @@ async fn wait_configured(config: &SharedConfig, args: &Args, admin: &admin::Prox
     let mut changes = config.changes();
     while !config.load().configured() && changes.changed().await.is_ok() {}
     while args.role == Role::Ingress && config.load().ingress.is_none() && changes.changed().await.is_ok() {}
+    if config.load().lacks_gateway() {
+        tracing::warn!("{}", admin::NotReady::GatewayMissing);
+        admin.awaits_gateway.store(true, Ordering::Relaxed);
+        while config.load().lacks_gateway() && changes.changed().await.is_ok() {}
+        admin.awaits_gateway.store(false, Ordering::Relaxed);
+    }
     if args.mesh && config.load().mesh.is_none() {
         tracing::warn!("{}", admin::AWAITS_MESH);
         admin.awaits_mesh.store(true, Ordering::Relaxed);

@@ -45,6 +45,8 @@ pub(crate) struct ProxyAdminState {
     pub(crate) context: OnceLock<Arc<ProxyContext>>,
     /// Whether the proxy runs with `--mesh`, and waits for a configuration for local calls.
     pub(crate) awaits_mesh: AtomicBool,
+    /// Whether a starting ingress waits for its agent to serve its Gateway.
+    pub(crate) awaits_gateway: AtomicBool,
     /// Why `context` is not set yet.
     pub(crate) wait_reason: IdentityWaitReason,
     /// The metrics, available from startup.
@@ -55,7 +57,7 @@ pub(crate) struct ProxyAdminState {
 
 /// Why `/readyz` fails.
 #[derive(Debug, thiserror::Error)]
-enum NotReady {
+pub(super) enum NotReady {
     #[error("draining")]
     Draining,
     #[error("stopping: the proxy accepts connections until the end of --linger")]
@@ -90,6 +92,9 @@ impl ProxyAdminState {
         if self.drain.leaving() {
             return Err(NotReady::Lingering);
         }
+        if self.awaits_gateway.load(Ordering::Relaxed) {
+            return Err(NotReady::GatewayMissing);
+        }
         if self.awaits_mesh.load(Ordering::Relaxed) {
             return Err(NotReady::AwaitsMesh);
         }
@@ -99,7 +104,7 @@ impl ProxyAdminState {
         if !context.current.load().configured() {
             return Err(NotReady::NoConfiguration);
         }
-        if context.current.load().ingress.as_ref().is_some_and(|gateway| gateway.is_missing) {
+        if context.current.load().lacks_gateway() {
             return Err(NotReady::GatewayMissing);
         }
         if let Some(why) = not_ready_reason(&context.identity.current(), sealane_trust::clock::now()) {
@@ -303,6 +308,7 @@ mod tests {
         let state = ProxyAdminState {
             context: OnceLock::new(),
             awaits_mesh: AtomicBool::new(false),
+            awaits_gateway: AtomicBool::new(false),
             wait_reason: wait_reason.clone(),
             metrics,
             drain: Drain::default(),
@@ -333,6 +339,7 @@ mod tests {
         let state = Arc::new(ProxyAdminState {
             context: OnceLock::new(),
             awaits_mesh: AtomicBool::new(false),
+            awaits_gateway: AtomicBool::new(false),
             wait_reason,
             metrics,
             drain,

@@ -546,6 +546,11 @@ impl ConfigSnapshot {
         self.cluster.is_some()
     }
 
+    /// Whether this is an ingress whose agent does not serve its Gateway.
+    pub(crate) fn lacks_gateway(&self) -> bool {
+        self.ingress.as_ref().is_some_and(|gateway| gateway.is_missing)
+    }
+
     /// The peer of an identity's trust domain. A member wins over a foreign mesh.
     pub(crate) fn peer_of(&self, id: &SpiffeId) -> Option<&Arc<PeerCluster>> {
         let of_domain = self.peers.values().filter(|peer| peer.trust_domain == *id.trust_domain());

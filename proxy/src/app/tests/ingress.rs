@@ -284,14 +284,21 @@ async fn readiness_needs_a_gateway_but_no_listener() {
         let config = GatewayConfig { is_missing, ..GatewayConfig::default() };
         wire::IngressDelta { gateway: Some(serde_json::to_vec(&config).unwrap()), ..Default::default() }
     };
-    let mut ingress = TestIngress::start(delta(true)).await;
-    assert_eq!(get(ingress.admin, "/readyz").await.0, 503);
-    for (is_missing, expected) in [(false, 200), (true, 503)] {
-        ingress.change(delta(is_missing)).await;
+    let mut ingress = TestIngress::stopped(delta(true)).await;
+    ingress.version += 1;
+    let (address, agent, version) = (ingress.admin, Arc::clone(&ingress.setup.agent), ingress.version);
+    let create_gateway = async {
+        eventually("the first delta is applied", || !agent.applied.lock().unwrap().is_empty()).await;
         poll_until_ok(async || {
-            let (status, body) = get(ingress.admin, "/readyz").await;
-            (status == expected).then_some(()).ok_or(body)
+            let (status, body) = get(address, "/readyz").await;
+            assert_eq!(status, 503);
+            body.contains("does not serve this proxy's Gateway").then_some(()).ok_or(body)
         })
         .await;
-    }
+        send_delta(&agent, version, delta(false)).await;
+    };
+    tokio::join!(ingress.restart(), create_gateway);
+    assert_eq!(get(address, "/readyz").await.0, 200);
+    ingress.change(delta(true)).await;
+    assert_eq!(get(address, "/readyz").await.0, 503);
 }

@@ -13,19 +13,22 @@ pub(super) struct TestIngress {
     health: SocketAddr,
     pub(super) drain: Drain,
     tasks: Option<BackgroundTasks>,
-    version: u64,
+    pub(super) version: u64,
 }
 
 impl TestIngress {
     pub(super) async fn start(first: wire::IngressDelta) -> Self {
+        let mut ingress = Self::stopped(first).await;
+        ingress.restart().await;
+        ingress
+    }
+
+    pub(super) async fn stopped(first: wire::IngressDelta) -> Self {
         let (path, lifetime) = ("ns/shop/sa/sealane-ingress-public", Duration::from_secs(3600));
         let setup = AppFixture::of(path, lifetime, |cluster| vec![peer_item(cluster)]).await;
         *setup.agent.ingress.lock().unwrap() = Some(first);
         let (admin, health) = (closed_address(), closed_address());
-        let mut ingress =
-            TestIngress { setup, admin, health, drain: Drain::default(), tasks: None, version: 3 };
-        ingress.restart().await;
-        ingress
+        TestIngress { setup, admin, health, drain: Drain::default(), tasks: None, version: 3 }
     }
 
     pub(super) async fn restart(&mut self) {
@@ -45,14 +48,7 @@ impl TestIngress {
     /// Sends a delta, and waits until it is applied.
     pub(super) async fn change(&mut self, delta: wire::IngressDelta) {
         self.version += 1;
-        let revision = Some(types::Revision { generation: 1, index: 9 });
-        let delta =
-            wire::ProxyDelta { version: self.version, revision, ingress: Some(delta), ..Default::default() };
-        let replies = self.setup.agent.replies.lock().unwrap().as_ref().unwrap().upgrade().unwrap();
-        replies
-            .send(Ok(wire::ProxyReply { kind: Some(wire::proxy_reply::Kind::Delta(delta)) }))
-            .await
-            .unwrap();
+        send_delta(&self.setup.agent, self.version, delta).await;
         eventually("the delta is applied", || self.report().0 == self.version).await;
     }
 
@@ -73,6 +69,13 @@ impl TestIngress {
         })
         .await;
     }
+}
+
+pub(super) async fn send_delta(agent: &MockAgent, version: u64, delta: wire::IngressDelta) {
+    let revision = Some(types::Revision { generation: 1, index: 9 });
+    let delta = wire::ProxyDelta { version, revision, ingress: Some(delta), ..Default::default() };
+    let replies = agent.replies.lock().unwrap().as_ref().unwrap().upgrade().unwrap();
+    replies.send(Ok(wire::ProxyReply { kind: Some(wire::proxy_reply::Kind::Delta(delta)) })).await.unwrap();
 }
 
 /// A listener whose Secret has the name of its host. An empty host stands for all.
