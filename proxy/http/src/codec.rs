@@ -20,7 +20,9 @@ pub(crate) mod upgrade;
 
 pub use body::BodyScanner;
 pub(crate) use head::is_token_byte;
-pub(crate) use owned_header::{TrailerFilter, remove_headers, remove_http_upgrades, replace_header};
+pub(crate) use owned_header::{
+    TrailerFilter, append_headers, remove_headers, remove_http_upgrades, replace_header,
+};
 pub use owned_header::{is_same_name, matches_name};
 pub use request::{RequestHead, parse_request};
 pub use response::{ResponseHead, parse_response};

@@ -30,16 +30,27 @@ pub(crate) fn replace_header(
     value: Option<&HeaderValue>,
 ) {
     remove_headers(buffer, request, std::slice::from_ref(name));
-    let line_ending: &[u8] = if buffer[..request.len].ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
     if let Some(value) = value {
-        let before = buffer.len();
-        for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), line_ending] {
+        append_headers(buffer, request, [(name.as_str(), value.as_bytes())]);
+    }
+}
+
+/// Adds headers at the end of the head at the start of `buffer`, and updates the head's length.
+pub(crate) fn append_headers<'a>(
+    buffer: &mut Vec<u8>,
+    request: &mut RequestHead,
+    headers: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+) {
+    let line_ending: &[u8] = if buffer[..request.len].ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
+    let before = buffer.len();
+    for (name, value) in headers {
+        for part in [name.as_bytes(), b": ", value, line_ending] {
             buffer.extend_from_slice(part);
         }
-        let added = buffer.len() - before;
-        buffer[request.len - line_ending.len()..].rotate_right(added);
-        request.len += added;
     }
+    let added = buffer.len() - before;
+    buffer[request.len - line_ending.len()..].rotate_right(added);
+    request.len += added;
 }
 
 /// Removes offers of upgrades that carry requests from the head at the start of `buffer`, and updates the head's length.

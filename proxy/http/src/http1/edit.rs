@@ -1,12 +1,15 @@
 //! Reads and edits a parsed HTTP/1 head for routes. Lines that no edit names keep their bytes.
 
-use crate::codec::{head, raw_headers};
+use crate::codec::{RequestHead, append_headers, head, raw_headers};
 use crate::filter::RequestFields;
 use crate::plan::{HeaderEdit, RequestPlan, header_names_edit};
 use bytes::Bytes;
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 use std::cell::OnceCell;
+
+/// Room for the headers that edits commonly add, so that the buffer of a head does not grow.
+const ADDED_HEADER_BYTES: usize = 128;
 
 /// A complete, valid request head. It is read only if a route asks.
 pub(crate) struct RequestView<'a> {
@@ -41,10 +44,10 @@ impl<'a> RequestView<'a> {
     }
 
     /// The head with a plan's changes. A new target or host turns an absolute target into a path.
-    pub(super) fn edit(&self, plan: &RequestPlan) -> Vec<u8> {
+    fn edit(&self, plan: &RequestPlan) -> Vec<u8> {
         let parts = self.parts();
         let mut edits = Cow::Borrowed(&plan.request_edits[..]);
-        let mut edited = Vec::with_capacity(self.bytes.len() + 128);
+        let mut edited = Vec::with_capacity(self.bytes.len() + ADDED_HEADER_BYTES);
         if plan.target.is_none() && plan.host.is_none() {
             edited.extend_from_slice(head::split_start_line(self.bytes).0);
         } else {
@@ -56,6 +59,19 @@ impl<'a> RequestView<'a> {
         }
         edit_headers(parts.headers, &edits, &mut edited);
         edited
+    }
+}
+
+/// Applies a plan to the head at the start of `buffer`, and updates the head's length. Adding headers needs no copy of the head.
+pub(super) fn edit_request(buffer: &mut Vec<u8>, head: &mut RequestHead, plan: &RequestPlan) {
+    let edits = &plan.request_edits;
+    if plan.target.is_none() && plan.host.is_none() && !edits.iter().any(|edit| edit.removes) {
+        let added = edits.iter().filter_map(|edit| Some((&*edit.name, edit.value.as_deref()?)));
+        append_headers(buffer, head, added);
+    } else {
+        let edited = RequestView::new(&buffer[..head.len]).edit(plan);
+        let replaced = std::mem::replace(&mut head.len, edited.len());
+        buffer.splice(..replaced, edited);
     }
 }
 
@@ -128,6 +144,7 @@ pub(super) fn encode_local_response(parts: (Vec<u8>, Bytes), edits: &[HeaderEdit
 /// Appends a complete response head to `out`, with edited headers.
 pub(super) fn edit_response(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
     let (status_line, headers) = head::split_start_line(bytes);
+    out.reserve(bytes.len() + ADDED_HEADER_BYTES);
     out.extend_from_slice(status_line);
     let start = out.len();
     edit_headers(headers, edits, out);
@@ -158,4 +175,25 @@ fn edit_headers(headers: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
         }
     }
     out.extend_from_slice(line_ending);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::parse_request;
+    use crate::limits::Limits;
+
+    #[test]
+    fn added_headers_keep_the_line_ending_and_precede_the_body() {
+        let request_edits = vec![HeaderEdit::add("A", "1"), HeaderEdit::add("B", "2")];
+        let plan = RequestPlan { request_edits, ..RequestPlan::default() };
+        for line_ending in ["\r\n", "\n"] {
+            let bytes = |text: &str| text.replace('|', line_ending).into_bytes();
+            let mut buffer = bytes("PUT / HTTP/1.1|Content-Length: 4||body");
+            let mut head = parse_request(&buffer, &Limits::DEFAULT).unwrap().unwrap();
+            edit_request(&mut buffer, &mut head, &plan);
+            assert_eq!(buffer, bytes("PUT / HTTP/1.1|Content-Length: 4|A: 1|B: 2||body"));
+            assert_eq!(&buffer[head.len..], b"body");
+        }
+    }
 }

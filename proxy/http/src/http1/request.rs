@@ -3,7 +3,7 @@
 //! Invariant: the application receives only bytes that the body scanner has accepted, and none of the next request.
 
 use super::buffer::{MAX_REPLAY_BYTES, RequestBuffer};
-use super::edit::RequestView;
+use super::edit::{RequestView, edit_request};
 use crate::budget::Purpose;
 use crate::codec::upgrade::UpgradeOffer;
 use crate::codec::{
@@ -82,9 +82,7 @@ impl<'a> RequestForwarder<'a> {
         }
         let editing = plan.filter(|plan| plan.edits_request());
         if let Some(plan) = editing {
-            let edited = RequestView::new(&buffer.bytes[..head.len]).edit(plan);
-            let replaced = std::mem::replace(&mut head.len, edited.len());
-            buffer.bytes.splice(..replaced, edited);
+            edit_request(&mut buffer.bytes, &mut head, plan);
         }
         if editing.is_some() || !protected.is_empty() {
             let parsed = parse_request(&buffer.bytes[..head.len], limits).transpose();
