@@ -214,13 +214,15 @@ impl BodyForwarder {
         self.return_credit();
     }
 
-    /// Drops the queued data. Returns the stream if its sender has not ended it.
-    pub(super) fn into_unreceived(mut self) -> Option<RecvStream> {
-        if self.is_received {
-            return None;
-        }
+    /// Whether the sender has ended the stream.
+    pub(super) fn is_received(&self) -> bool {
+        self.is_received
+    }
+
+    /// Drops the queued data, and returns the stream with the rest of the body.
+    pub(super) fn into_unreceived(mut self) -> RecvStream {
         self.discard_queue();
-        Some(self.receive)
+        self.receive
     }
 
     /// How much of the queue is not held back.

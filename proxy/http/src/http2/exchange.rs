@@ -22,7 +22,7 @@ use crate::filter::{FilterAction, RequestFilter};
 use crate::grpc::{grpc_status, is_grpc};
 use crate::identity_header::remove_forged;
 use crate::limits::PeerBucket;
-use crate::plan::{LazyPlan, LocalResponse};
+use crate::plan::LazyPlan;
 use crate::pool::http1::PoolClient;
 use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::proxy_status::ProxyStatus;
@@ -84,8 +84,15 @@ struct Exchange<'a, F, D> {
     deliveries: u32,
     /// Whether a running application has refused an attempt.
     is_refused: bool,
-    /// Whether the response has ended. Otherwise the stream must be dropped at once, which resets it.
-    is_answered: bool,
+}
+
+/// How an exchange has ended for the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExchangeEnd {
+    /// The response has ended.
+    Answered,
+    /// There is no whole response. The stream must be dropped at once, which resets it.
+    Aborted,
 }
 
 /// The stream to the application.
@@ -119,7 +126,6 @@ pub(super) fn forward<'a, D: Dispatch>(
         is_repeated: false,
         deliveries: 0,
         is_refused: false,
-        is_answered: false,
         deadline: None,
     };
     carrier::prepare_request(&mut exchange.head);
@@ -128,9 +134,11 @@ pub(super) fn forward<'a, D: Dispatch>(
         *exchange.head.method_mut() = Method::GET;
     }
     async move {
-        exchange.run().await;
-        let Some(lingering) = exchange.linger().map(Box::pin) else { return };
-        lingering.await;
+        let end = exchange.run().await;
+        if end == ExchangeEnd::Answered && exchange.must_linger() {
+            let lingering = Box::pin(exchange.linger());
+            lingering.await;
+        }
     }
 }
 
@@ -178,7 +186,7 @@ pub(super) fn upstream_error(error: &h2::Error) -> ProxyError {
 
 impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Handles the request until its response has ended.
-    async fn run(&mut self) {
+    async fn run(&mut self) -> ExchangeEnd {
         let client = self.client;
         match self.run_filters().await {
             Ok(FilterAction::Continue) => {}
@@ -192,8 +200,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 || is_websocket(&self.head)
             {
                 let forwarded = Box::pin(self.forward_to_http1(PoolClient::sharing(id))).await;
-                self.is_answered = forwarded.is_ok();
-                return forwarded.unwrap_or_else(|error| self.fail(error));
+                return forwarded.map_or_else(|error| self.fail(error), |()| ExchangeEnd::Answered);
             }
             if let Err(error) = self.apply_edge_limits() {
                 return self.fail(ProxyError::invalid_request(error).into());
@@ -206,31 +213,34 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             Ok((upstream, response)) => self.begin_response(upstream, response),
             Err(error) => return self.fail(error),
         };
-        let Some(open) = &mut response else { return };
+        let Some(open) = &mut response else { return ExchangeEnd::Aborted };
         let forwarded = poll_fn(|cx| self.poll_response(open, cx)).await;
-        self.is_answered = forwarded.is_ok();
+        let end = if forwarded.is_ok() { ExchangeEnd::Answered } else { ExchangeEnd::Aborted };
         let abort = self.end_response(open, forwarded);
         // Box the future, so that the requests that do not need it stay small.
         let Some(aborting) =
             abort.and_then(|abort| Some(Box::pin(response.take()?.abort(abort, client, &mut self.dispatch))))
         else {
-            return;
+            return end;
         };
         aborting.await;
+        end
     }
 
-    /// Ends the exchange. If a public client still uploads after its response, returns a future that discards the rest: curl 7
-    /// loses a response that `RST_STREAM(NO_ERROR)` follows at once. gRPC clients expect that reset.
-    fn linger(self) -> Option<impl Future<Output = ()>> {
-        if self.client.edge_id.is_none() || !self.is_answered || self.is_grpc {
-            return None;
-        }
-        let (rest, filters) = (self.request_body.into_unreceived()?, self.filters);
-        Some(async move {
+    /// Whether a public client still uploads after its response. curl 7 loses a response that `RST_STREAM(NO_ERROR)` follows at
+    /// once. gRPC clients expect that reset.
+    fn must_linger(&self) -> bool {
+        self.client.edge_id.is_some() && !self.is_grpc && !self.request_body.is_received()
+    }
+
+    /// Ends the exchange, and returns a future that discards the rest of the request's body.
+    fn linger(self) -> impl Future<Output = ()> {
+        let (rest, filters) = (self.request_body.into_unreceived(), self.filters);
+        async move {
             discard_body(rest).await;
             // The filters count the stream as a request in flight.
             drop(filters);
-        })
+        }
     }
 
     /// Runs the filters. While one waits, the head counts in the buffer budget.
@@ -590,34 +600,34 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     }
 
     /// Ends a request that got no response.
-    fn fail(&mut self, error: ExchangeError) {
-        let error = match error {
-            ExchangeError::Cancelled(_) => return,
-            ExchangeError::Revoked => return self.respond.send_reset(Reason::CANCEL),
+    fn fail(&mut self, error: ExchangeError) -> ExchangeEnd {
+        match error {
+            ExchangeError::Cancelled(_) => {}
+            ExchangeError::Revoked => self.respond.send_reset(Reason::CANCEL),
             ExchangeError::OverBudget => {
                 report(&mut self.dispatch, RequestEvent::Aborted(&budget::exhausted()));
-                return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM);
+                self.respond.send_reset(Reason::ENHANCE_YOUR_CALM);
             }
             ExchangeError::Reply(error)
                 if error.kind == ProxyErrorKind::ConnectionRefused && self.client.edge_id.is_none() =>
             {
-                return self.refuse();
+                self.refuse();
             }
-            ExchangeError::Reply(error) => error,
+            ExchangeError::Reply(error) => return self.send_error(error),
             ExchangeError::Unreachable(error) => {
                 report(&mut self.dispatch, RequestEvent::grpc_error(&error));
-                return self.refuse();
+                self.refuse();
             }
             // The request was not processed, but is too large for a retry here. The client may send it again.
             ExchangeError::Upstream(error) if error.is_go_away() && error.is_remote() => {
-                return self.refuse();
+                self.refuse();
             }
             ExchangeError::Upstream(error) => match reset_reason(&error) {
-                Some(reason) => return self.respond.send_reset(reason),
-                None => upstream_error(&error),
+                Some(reason) => self.respond.send_reset(reason),
+                None => return self.send_error(upstream_error(&error)),
             },
-        };
-        self.send_local_head(&LocalResponse::Error(error), true);
+        }
+        ExchangeEnd::Aborted
     }
 
     /// Passes a client's reset on with its code. In all other cases, dropping the stream cancels it.

@@ -1,8 +1,9 @@
 //! Sends a response of the proxy itself.
 
-use super::Exchange;
 use super::response::LastData;
+use super::{Exchange, ExchangeEnd};
 use crate::dispatch::Dispatch;
+use crate::error::ProxyError;
 use crate::event::RequestEvent;
 use crate::filter::RequestFilter;
 use crate::plan::{LocalResponse, edit_response_header_map};
@@ -19,7 +20,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Sends the head; `None` if the client is gone.
-    pub(super) fn send_local_head(
+    fn send_local_head(
         &mut self,
         response: &LocalResponse,
         is_end_of_stream: bool,
@@ -31,13 +32,17 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             &mut self.dispatch,
             RequestEvent::LocalResponse { status: response.status().as_u16(), grpc_status, error },
         );
-        let send = self.respond.send_response(response, is_end_of_stream).ok()?;
-        self.is_answered = is_end_of_stream;
-        Some(send)
+        self.respond.send_response(response, is_end_of_stream).ok()
+    }
+
+    /// Sends an error, which has no body.
+    pub(super) fn send_error(&mut self, error: ProxyError) -> ExchangeEnd {
+        let send = self.send_local_head(&LocalResponse::Error(error), true);
+        if send.is_some() { ExchangeEnd::Answered } else { ExchangeEnd::Aborted }
     }
 
     /// Sends a whole response. Until its body is written, the request stays in flight and counts in the buffer budget.
-    pub(super) async fn send_local_response(&mut self, response: LocalResponse) {
+    pub(super) async fn send_local_response(&mut self, response: LocalResponse) -> ExchangeEnd {
         let data = match &response {
             LocalResponse::Refusal(refusal) if !self.is_grpc && self.head.method() != Method::HEAD => {
                 refusal.sent_body()
@@ -48,14 +53,20 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             Ok(reservation) => reservation,
             Err(error) => return self.fail(error.into()),
         };
-        let Some(mut send) = self.send_local_head(&response, data.is_empty()).filter(|_| !data.is_empty())
-        else {
-            return;
+        let Some(mut send) = self.send_local_head(&response, data.is_empty()) else {
+            return ExchangeEnd::Aborted;
         };
-        let (_on_drop, written) = oneshot::channel();
-        self.is_answered = send.send_data(Bytes::from_owner(LastData { data, _on_drop }), true).is_ok();
-        if self.is_answered && timeout(BODY_TIMEOUT, written).await.is_err() {
-            send.send_reset(Reason::CANCEL);
+        if data.is_empty() {
+            return ExchangeEnd::Answered;
         }
+        let (_on_drop, written) = oneshot::channel();
+        if send.send_data(Bytes::from_owner(LastData { data, _on_drop }), true).is_err() {
+            return ExchangeEnd::Aborted;
+        }
+        if timeout(BODY_TIMEOUT, written).await.is_err() {
+            send.send_reset(Reason::CANCEL);
+            return ExchangeEnd::Aborted;
+        }
+        ExchangeEnd::Answered
     }
 }
