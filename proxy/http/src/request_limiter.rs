@@ -5,15 +5,28 @@ use crate::fair_share::SharedLimit;
 use crate::limits::PeerBucket;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The peers in a bucket share one limit. The numbers are powers of two.
-const MESH_BUCKETS: usize = 256;
-const EDGE_BUCKETS: usize = 16 * 1024;
+/// Whose requests a limiter counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PeerKind {
+    Mesh,
+    Public,
+}
+
+impl PeerKind {
+    /// The peers in a bucket share one limit. The number is a power of two.
+    fn buckets(self) -> usize {
+        match self {
+            PeerKind::Mesh => 256,
+            PeerKind::Public => 16 * 1024,
+        }
+    }
+}
 
 /// Counts the requests in flight.
 #[derive(Debug)]
 pub struct RequestLimiter {
     limit: SharedLimit,
-    is_edge: bool,
+    peers: PeerKind,
     total: AtomicUsize,
     by_peer: Box<[AtomicUsize]>,
 }
@@ -29,18 +42,18 @@ impl RequestLimiter {
     /// A limiter for the callers of a pod, where a few may use all of the total.
     #[must_use]
     pub fn new(total: usize, per_peer: usize) -> Self {
-        Self::with_buckets(SharedLimit { total, per_peer }, MESH_BUCKETS)
+        Self::for_peers(PeerKind::Mesh, SharedLimit { total, per_peer })
     }
 
     /// A limiter for public clients, which get their [fair share](SharedLimit::fair_share).
     #[must_use]
     pub fn for_edge(total: usize, per_peer: usize) -> Self {
-        RequestLimiter { is_edge: true, ..Self::with_buckets(SharedLimit { total, per_peer }, EDGE_BUCKETS) }
+        Self::for_peers(PeerKind::Public, SharedLimit { total, per_peer })
     }
 
-    fn with_buckets(limit: SharedLimit, buckets: usize) -> Self {
-        let by_peer = (0..buckets).map(|_| AtomicUsize::new(0)).collect();
-        RequestLimiter { limit, is_edge: false, total: AtomicUsize::new(0), by_peer }
+    fn for_peers(peers: PeerKind, limit: SharedLimit) -> Self {
+        let by_peer = (0..peers.buckets()).map(|_| AtomicUsize::new(0)).collect();
+        RequestLimiter { limit, peers, total: AtomicUsize::new(0), by_peer }
     }
 
     /// Admits a request of `peer`.
@@ -52,10 +65,9 @@ impl RequestLimiter {
             let increment = |count: usize| (count < limit).then_some(count + 1);
             count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
         };
-        let share = if self.is_edge {
-            self.limit.fair_share(self.total.load(Ordering::Relaxed))
-        } else {
-            self.limit.per_peer
+        let share = match self.peers {
+            PeerKind::Mesh => self.limit.per_peer,
+            PeerKind::Public => self.limit.fair_share(self.total.load(Ordering::Relaxed)),
         };
         try_increment(self.peer_count(peer), share).map_err(|count| self.peer_error(count))?;
         if let Err(count) = try_increment(&self.total, self.limit.total) {
@@ -67,7 +79,7 @@ impl RequestLimiter {
 
     /// A public client at its own limit gets 429, because anyone can cause that, and it is no fault of the Gateway.
     fn peer_error(&self, count: usize) -> ProxyError {
-        if self.is_edge && count >= self.limit.per_peer {
+        if self.peers == PeerKind::Public && count >= self.limit.per_peer {
             let details = format!("the client has {count} requests in flight (maxConnectionsPerSource)");
             return ProxyError::new(ProxyErrorKind::RateLimited, &details);
         }
