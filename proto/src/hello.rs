@@ -51,6 +51,8 @@ pub const FEATURE_AUTHORIZERS: &str = "authorizers";
 pub const FEATURE_REQUESTS: &str = "requests";
 /// The agent reads `Requests.proxy_errors`. Without it, a proxy reports its error responses as failed connections.
 pub const FEATURE_PROXY_ERRORS: &str = "proxy-errors";
+/// The agent sends EgressPolicies and keeps observed calls. The proxy enforces the policies, and reports the calls.
+pub const FEATURE_EGRESS: &str = "egress";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

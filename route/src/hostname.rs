@@ -83,6 +83,18 @@ impl<T> HostMap<T> {
         };
     }
 
+    /// The value of a pattern, which is added if it is missing.
+    pub fn or_default(&mut self, pattern: &HostPattern) -> &mut T
+    where
+        T: Default,
+    {
+        match pattern.0.strip_prefix('*') {
+            Some(suffix) => self.wildcards.entry(suffix.into()).or_default(),
+            None if pattern.0.is_empty() => self.any.get_or_insert_default(),
+            None => self.exact.entry(pattern.as_str().into()).or_default(),
+        }
+    }
+
     /// The values whose pattern matches a name in lower case, the most specific first.
     pub fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a T> {
         let suffixes = host.match_indices('.').filter(|(at, _)| *at > 0).map(move |(at, _)| &host[at..]);

@@ -9,6 +9,7 @@ pub mod access;
 pub mod compile;
 pub mod describe;
 pub mod duration;
+pub mod egress;
 pub mod filter;
 pub mod findings;
 pub mod hostname;

@@ -1,0 +1,49 @@
+//! An EgressPolicy, as a proxy gets it.
+
+use crate::access::PolicyMode;
+use crate::hostname::HostPattern;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::net::cidr::Cidr;
+
+/// The outside destinations that the selected pods may connect to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EgressPolicy {
+    /// The policy's namespace and name.
+    pub name: String,
+    /// Whether other destinations are refused or only reported.
+    pub mode: PolicyMode,
+    /// Whether it is in the agent's namespace. The policies of a pod's own namespace cannot allow more.
+    pub is_ceiling: bool,
+    /// The rules, in the order of `spec.rules`. A policy without rules allows nothing.
+    pub rules: Vec<EgressRule>,
+}
+
+/// Allows each of its hosts and each of its addresses, at its ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EgressRule {
+    /// The host names.
+    pub hosts: Vec<HostPattern>,
+    /// The address ranges.
+    pub addresses: Vec<Cidr>,
+    /// The ports. A rule without hosts may have none, and then allows all.
+    pub ports: Vec<u16>,
+    /// `protocol: TCP`: the hosts are exact names, and are compared with the names of the dialled address.
+    pub is_tcp: bool,
+    /// The exit that carries these connections. A rule with an exit has no addresses.
+    pub via: Option<Via>,
+}
+
+impl EgressRule {
+    pub(super) fn has_port(&self, port: u16) -> bool {
+        self.ports.is_empty() || self.ports.contains(&port)
+    }
+}
+
+/// An exit: an exported ForeignService of the type `External`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Via {
+    /// Its import.
+    pub service: ServiceKey,
+    /// The only clusters that may carry the connections, in the order of failover.
+    pub clusters: Vec<ClusterName>,
+}

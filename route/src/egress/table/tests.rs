@@ -1,0 +1,112 @@
+use super::*;
+use crate::egress::HostName;
+use sealane_core::name::ServiceKey;
+
+const UNNAMED: EgressDestination<'static> = EgressDestination {
+    address: Some(std::net::IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7))),
+    port: 443,
+    claimed_name: None,
+    dns_names: &[],
+};
+
+fn host(pattern: &str) -> EgressRule {
+    EgressRule {
+        hosts: vec![HostPattern::parse(pattern).unwrap()],
+        ports: vec![443],
+        ..EgressRule::default()
+    }
+}
+
+fn range(text: &str) -> EgressRule {
+    EgressRule { addresses: vec![text.parse().unwrap()], ..EgressRule::default() }
+}
+
+fn exit(pattern: &str, service: &str) -> EgressRule {
+    let via = Via { service: ServiceKey::parse(service).unwrap(), clusters: vec!["west".parse().unwrap()] };
+    EgressRule { via: Some(via), ..host(pattern) }
+}
+
+fn policy(name: &str, rules: Vec<EgressRule>) -> EgressPolicy {
+    EgressPolicy {
+        name: name.into(),
+        mode: PolicyMode::Enforce,
+        is_ceiling: name.starts_with("system/"),
+        rules,
+    }
+}
+
+fn audit(name: &str, rules: Vec<EgressRule>) -> EgressPolicy {
+    EgressPolicy { mode: PolicyMode::Audit, ..policy(name, rules) }
+}
+
+fn result(table: &EgressTable, name: &str) -> String {
+    let decision =
+        table.decide(&EgressDestination { claimed_name: HostName::parse(name).as_ref(), ..UNNAMED });
+    match (decision.path, decision.audited) {
+        (Err(denial), _) => format!("refused by {denial}"),
+        (Ok(EgressPath::Via(via)), _) => format!("via {}", via.service),
+        (Ok(path), Some(denial)) => format!("{path:?}, audited by {denial}"),
+        (Ok(path), None) => format!("{path:?}"),
+    }
+}
+
+#[test]
+fn a_claimed_name_allows_only_its_own_addresses_and_ports() {
+    let table = EgressTable::new(vec![policy("shop/a", vec![host("*.files.example")])]);
+    assert_eq!(result(&table, "EU.b.Files.example."), "Resolved");
+    for other in ["files.example", "evilfiles.example", ""] {
+        assert_eq!(result(&table, other), "refused by EgressPolicy shop/a");
+    }
+    let name = HostName::parse("a.files.example");
+    assert!(
+        table.decide(&EgressDestination { claimed_name: name.as_ref(), port: 80, ..UNNAMED }).path.is_err()
+    );
+    assert!(table.needs_name(&UNNAMED) && !table.needs_name(&EgressDestination { port: 80, ..UNNAMED }));
+    assert!(!table.allows_address(([192, 0, 2, 7], 443).into()));
+}
+
+#[test]
+fn a_tcp_rule_believes_only_dns_and_waits_for_no_bytes() {
+    let rules = vec![EgressRule { is_tcp: true, ..host("db.example") }, exit("bank.example", "shop/bank")];
+    let table = EgressTable::new(vec![policy("shop/a", rules)]);
+    assert_eq!(result(&table, "db.example"), "refused by EgressPolicy shop/a");
+    let resolved = EgressDestination { dns_names: &[HostName::parse("db.example").unwrap()], ..UNNAMED };
+    assert_eq!(table.decide(&resolved).path, Ok(EgressPath::Dialled));
+    assert!(!table.needs_name(&resolved));
+    assert_eq!((table.tcp_hosts(443).count(), table.tcp_hosts(80).count()), (1, 0));
+}
+
+#[test]
+fn a_namespace_can_only_narrow_the_ceiling() {
+    let ceiling = policy("system/all", vec![host("*.example"), exit("bank.example", "exits/bank")]);
+    let own = policy("shop/a", vec![host("a.example"), host("a.test"), exit("bank.example", "shop/bank")]);
+    let table = EgressTable::new(vec![own, ceiling.clone()]);
+    assert_eq!(result(&table, "a.example"), "Resolved");
+    assert_eq!(result(&table, "b.example"), "refused by EgressPolicy shop/a");
+    assert_eq!(result(&table, "a.test"), "refused by EgressPolicy system/all");
+    assert_eq!(result(&table, "bank.example"), "via exits/bank");
+    let table = EgressTable::new(vec![policy("shop/a", vec![range("0.0.0.0/0")]), ceiling]);
+    assert_eq!(result(&table, "b.example"), "Resolved");
+}
+
+#[test]
+fn an_address_rule_does_not_bypass_an_exit() {
+    let table = EgressTable::new(vec![policy(
+        "shop/a",
+        vec![range("192.0.2.0/24"), exit("bank.example", "shop/bank")],
+    )]);
+    assert!(table.needs_name(&UNNAMED) && !table.needs_name(&EgressDestination { port: 22, ..UNNAMED }));
+    assert_eq!(result(&table, "bank.example"), "via shop/bank");
+    assert_eq!(result(&table, "other.example"), "Dialled");
+}
+
+#[test]
+fn an_audit_policy_neither_redirects_nor_refuses_nor_allows() {
+    let audited = audit("shop/a", vec![exit("bank.example", "shop/bank")]);
+    let table = EgressTable::new(vec![audited.clone()]);
+    assert!(!table.is_enforced() && !table.needs_name(&UNNAMED));
+    assert_eq!(result(&table, "bank.example"), "Dialled");
+    assert_eq!(result(&table, "b.example"), "Dialled, audited by EgressPolicy shop/a");
+    let table = EgressTable::new(vec![audited, policy("shop/b", Vec::new())]);
+    assert_eq!(result(&table, "bank.example"), "refused by EgressPolicy shop/b");
+}
