@@ -78,6 +78,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         access: policies.to_wire(),
         without_sessions: value.without_sessions,
         foreign_callers: value.foreign_callers.clone(),
+        exit: None,
     }
 }
 
