@@ -41,6 +41,7 @@ use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
 use sealane_route::access::AccessTable;
+use sealane_route::egress::EgressTable;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,7 @@ pub(crate) struct SnapshotBuilder {
     revision: Revision,
     mtls: MtlsMode,
     access: AccessRegistry,
+    egress: Arc<EgressTable>,
     gateway_drain: Option<u32>,
     outbound_items: BTreeMap<ServiceKey, OutboundItem>,
     discovered: DiscoveredEndpoints,
@@ -142,6 +144,7 @@ impl SnapshotBuilder {
             revision: Revision::default(),
             mtls: MtlsMode::default(),
             access: AccessRegistry::default(),
+            egress: Arc::default(),
             gateway_drain: None,
             outbound_items: BTreeMap::new(),
             discovered: BTreeMap::new(),
@@ -208,6 +211,9 @@ impl SnapshotBuilder {
         (self.version, self.revision) = (change.version, change.revision);
         (self.mtls, self.gateway_drain) = (change.mtls, change.gateway_drain);
         self.keeps_last_mesh = change.keeps_last_mesh;
+        if let Some(egress) = &change.egress {
+            self.egress = Arc::clone(egress);
+        }
         let mut dirty = DirtySet::default();
         if change.full {
             self.delete_missing(&change, &mut dirty);
@@ -476,6 +482,7 @@ impl SnapshotBuilder {
             probe_tls: self.probe_tls.clone(),
             mtls: self.mtls,
             own_access: Arc::clone(&self.access.own_pod),
+            egress: Arc::clone(&self.egress),
             access_version: self.access.version,
             gateway_drain: self.gateway_drain,
             mesh: self.mesh.clone(),

@@ -1,6 +1,7 @@
 //! Parses the agent's config items. An item is parsed whole, or rejected with the name of the invalid field.
 
 mod access;
+mod egress;
 pub(crate) mod ingress;
 pub(crate) mod local;
 
@@ -21,6 +22,7 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
 use sealane_proto::{InvalidMessage, required_features};
 use sealane_route::access::AccessTable;
+use sealane_route::egress::EgressTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -142,6 +144,8 @@ pub(crate) struct ConfigDelta {
     pub(crate) mtls: MtlsMode,
     /// The policies of a sidecar's own pod. Older agents do not send them.
     pub(crate) own_access: Option<AccessTable>,
+    /// The EgressPolicies of the proxy's pod; `None` if they are unchanged.
+    pub(crate) egress: Option<Arc<EgressTable>>,
     /// The policies of the pods that a gateway has asked for, by pod.
     pub(crate) unlisted_access: BTreeMap<String, AccessTable>,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
@@ -182,6 +186,7 @@ impl ConfigDelta {
             origins: delta.origins.map(origins),
             mtls: MtlsMode::from_wire(delta.mtls),
             own_access: delta.own_access.map(access::own),
+            egress: delta.own_egress.map(egress::table),
             unlisted_access: delta.unlisted_access.map(access::unlisted).unwrap_or_default(),
             gateway_drain: delta.gateway_drain_s,
             mesh: delta.mesh.map(local::mesh),

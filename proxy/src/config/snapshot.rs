@@ -38,6 +38,7 @@ use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
+use sealane_route::egress::EgressTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -74,6 +75,8 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) mtls: MtlsMode,
     /// The access policies of a sidecar's own pod.
     pub(crate) own_access: Arc<PodAccess>,
+    /// The EgressPolicies of the proxy's pod. The pointer changes only with them.
+    pub(crate) egress: Arc<EgressTable>,
     /// Rises whenever the access policies of any pod change.
     pub(crate) access_version: u64,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
@@ -214,6 +217,15 @@ impl OutboundPort {
             let choices = self.choices.iter().filter(|choice| choice.cluster == *cluster);
             self.view(choices.cloned().collect())
         }))
+    }
+
+    /// The view of the port that has only the candidates of these clusters, with their order as the failover order.
+    pub(crate) fn of_ordered_clusters(&self, clusters: &[ClusterName]) -> Arc<Self> {
+        let ranked = clusters.iter().zip(0..).flat_map(|(cluster, rank)| {
+            let choices = self.choices.iter().filter(move |choice| choice.cluster == *cluster);
+            choices.map(move |choice| Arc::new(UpstreamChoice { rank, ..UpstreamChoice::clone(choice) }))
+        });
+        self.view(ranked.collect())
     }
 
     /// The view of the port for one connection or request. `draw` returns a uniformly random number and the time.
@@ -601,6 +613,7 @@ pub(crate) fn gateway_identity(peer: &PeerCluster) -> SpiffeId {
 pub(crate) struct SharedConfig {
     snapshot: ArcSwap<ConfigSnapshot>,
     version: watch::Sender<u64>,
+    egress_changes: watch::Sender<()>,
     /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
     pub(crate) origins: OriginTable,
     /// The keys of token issuers. They are separate because requests wait for them.
@@ -619,6 +632,7 @@ impl SharedConfig {
         Arc::new(SharedConfig {
             snapshot: ArcSwap::from_pointee(ConfigSnapshot::default()),
             version: watch::Sender::new(0),
+            egress_changes: watch::Sender::new(()),
             origins: OriginTable::default(),
             key_sets: KeyStore::default(),
             subscriptions: Arc::default(),
@@ -634,8 +648,16 @@ impl SharedConfig {
 
     /// Replaces the snapshot. Open connections keep the old one.
     pub(crate) fn store(&self, snapshot: ConfigSnapshot) {
-        self.snapshot.store(Arc::new(snapshot));
+        let egress = Arc::clone(&snapshot.egress);
+        if !Arc::ptr_eq(&self.snapshot.swap(Arc::new(snapshot)).egress, &egress) {
+            self.egress_changes.send_replace(());
+        }
         self.version.send_modify(|n| *n += 1);
+    }
+
+    /// Subscribes to changes of the EgressPolicies. Every outside connection does, so other changes must not wake it.
+    pub(crate) fn egress_changes(&self) -> watch::Receiver<()> {
+        self.egress_changes.subscribe()
     }
 
     /// Subscribes to snapshot changes.

@@ -1,6 +1,6 @@
 //! Decides which deltas must be on disk before the proxy applies them. Pure.
 //!
-//! Invariant: the saved configuration admits no caller that a policy in use excludes, so no crash can undo a policy. All other
+//! Invariant: the saved configuration admits no caller or destination that a policy in use excludes, so no crash can undo a policy. All other
 //! changes, such as those of imports and endpoints, are frequent. They are saved later, in batches.
 
 use super::items::{ConfigKey, deleted_key, item_key};
@@ -63,6 +63,7 @@ impl AppliedConfig<'_> {
         let may_exclude = delta.full
             || !deleted.is_empty()
             || self.changes_pod_policies(delta)
+            || delta.own_egress.is_some()
             || self.changes_keys(delta)
             // The listeners say which client certificates are valid.
             || delta.ingress.as_ref().is_some_and(|it| it.gateway.is_some() || !it.deleted_certificates.is_empty())
@@ -79,6 +80,7 @@ impl AppliedConfig<'_> {
             upserts: items.into_values().cloned().collect(),
             mesh: delta.mesh.clone(),
             own_access: delta.own_access.clone(),
+            own_egress: delta.own_egress.clone(),
             unlisted_access: delta.unlisted_access.clone(),
             authorizers: delta.authorizers.clone(),
             deletes: Vec::new(),
@@ -187,6 +189,7 @@ mod tests {
             (upsert(&["east"], &[1, 3], &[2]), true),
             (wire::ProxyDelta { mtls: wire::Mtls::Strict.into(), ..same() }, true),
             (wire::ProxyDelta { own_access: Some(Default::default()), ..same() }, true),
+            (wire::ProxyDelta { own_egress: Some(Default::default()), ..same() }, true),
             (wire::ProxyDelta { key_sets: Some(key_sets("old", Some(2))), ..same() }, false),
             (wire::ProxyDelta { key_sets: Some(key_sets("new", Some(2))), ..same() }, true),
             (wire::ProxyDelta { ingress: ingress(None), ..same() }, false),

@@ -104,6 +104,7 @@ struct CheckedDelta {
     mesh: Option<wire::MeshConfig>,
     own_access: Option<wire::OwnAccess>,
     unlisted_access: Option<wire::UnlistedAccess>,
+    own_egress: Option<wire::OwnEgress>,
     /// All key sets, if the delta may change them.
     key_sets: Option<wire::KeySets>,
     authorizers: Option<wire::AuthorizerServices>,
@@ -127,6 +128,8 @@ pub(crate) struct DiscoveryClient {
     /// The policies of pods in the last delta.
     own_access: Option<wire::OwnAccess>,
     unlisted_access: Option<wire::UnlistedAccess>,
+    /// The last EgressPolicies that any agent sent. So they stay in use after a rollback to an agent without them.
+    own_egress: Option<wire::OwnEgress>,
     /// The authorizers' Services, as they are saved.
     authorizers: Option<wire::AuthorizerServices>,
     /// Why `mesh` is invalid; empty if it is valid.
@@ -175,6 +178,7 @@ impl DiscoveryClient {
             mesh: None,
             own_access: None,
             unlisted_access: None,
+            own_egress: None,
             authorizers: None,
             mesh_error: String::new(),
             requires_mesh: false,
@@ -474,6 +478,7 @@ impl DiscoveryClient {
         if !self.agent_has(hello::FEATURE_DENY_RULES) {
             rollback_guard::apply(&mut delta, self.empty_delta(), self.items.values());
         }
+        delta.own_egress.take_if(|sent| self.own_egress.as_ref() == Some(&*sent));
         let write_ahead = self.store.as_ref().and_then(|_| {
             let (items, saved_targets, keys) = (&self.items, &self.saved_targets, &self.current.key_sets);
             AppliedConfig { settings: self.empty_delta(), items, saved_targets, keys }.write_ahead(&delta)
@@ -501,7 +506,7 @@ impl DiscoveryClient {
         let (mesh, own_access, unlisted_access) =
             (delta.mesh.clone(), delta.own_access.clone(), delta.unlisted_access.clone());
         let key_sets = self.current.key_sets.merged(&delta);
-        let authorizers = delta.authorizers.clone();
+        let (authorizers, own_egress) = (delta.authorizers.clone(), delta.own_egress.clone());
         let ingress = delta
             .ingress
             .take()
@@ -512,11 +517,12 @@ impl DiscoveryClient {
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
-        Ok(CheckedDelta { change, mesh, own_access, unlisted_access, key_sets, authorizers })
+        Ok(CheckedDelta { change, mesh, own_access, unlisted_access, own_egress, key_sets, authorizers })
     }
 
     fn commit(&mut self, checked: CheckedDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let CheckedDelta { mut change, mesh, own_access, unlisted_access, key_sets, authorizers } = checked;
+        let CheckedDelta { mut change, mesh, own_access, unlisted_access, own_egress, key_sets, authorizers } =
+            checked;
         if change.authorizers.is_some() {
             self.authorizers = authorizers;
             self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
@@ -526,6 +532,7 @@ impl DiscoveryClient {
             self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
         }
         (self.own_access, self.unlisted_access) = (own_access, unlisted_access);
+        self.own_egress = own_egress.or(self.own_egress.take());
         self.update_mesh(mesh, &mut change);
         subscriptions::record_answers(&self.current.subscriptions, &mut change);
         if change.full && change.mesh.is_some() && !change.keeps_last_mesh {
@@ -671,11 +678,12 @@ impl DiscoveryClient {
     /// Replaces the saved configuration. If that fails, it is retried later, and a file that may admit excluded callers is deleted.
     fn start_write(
         &mut self,
-        delta: wire::ProxyDelta,
+        mut delta: wire::ProxyDelta,
         ingress: Option<IngressItems>,
         excludes_callers: bool,
     ) {
         let Some(store) = self.store.clone() else { return };
+        delta.own_egress = delta.own_egress.or_else(|| self.own_egress.clone());
         let (welcome, targets) = (self.welcome.clone(), SavedTargets::of(&delta));
         let must_replace = excludes_callers || self.saved_targets.has_outdated_address(&targets);
         self.saved_targets.extend(&targets);

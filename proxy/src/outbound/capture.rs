@@ -126,7 +126,7 @@ pub(super) async fn local_target(
     let is_routed = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
         None
         | Some(
-            LocalDestination::Unmeshed
+            LocalDestination::Unmeshed { .. }
             | LocalDestination::DeletedService { .. }
             | LocalDestination::PortMappings(_),
         ) if snapshot.by_endpoint_address.contains_key(&to) => {

@@ -118,7 +118,7 @@ mod tests {
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     fn with_answer() -> ConfigSnapshot {
-        let local = imbl::OrdMap::unit(ADDRESS, Arc::new(LocalDestination::Unmeshed));
+        let local = imbl::OrdMap::unit(ADDRESS, Arc::new(LocalDestination::Unmeshed { in_cluster: true }));
         ConfigSnapshot { local, can_look_up: true, ..ConfigSnapshot::default() }
     }
 

@@ -13,6 +13,8 @@ use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::model::service::{FailoverPriority, Tier};
 use sealane_ingress::config::ListenerProtocol;
 use sealane_ingress::settings::IngressSettings;
+use sealane_route::access::PolicyMode;
+use sealane_route::egress::EgressPolicy;
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Serialize;
 use std::net::IpAddr;
@@ -31,6 +33,9 @@ pub(crate) struct ConfigDump {
     peers: Vec<PeerDump>,
     /// The configuration for local calls, while the pod is meshed.
     mesh: Option<MeshDump>,
+    /// The EgressPolicies that take effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    egress: Vec<EgressPolicyDump>,
     /// The cached Services and pods of the proxy's own cluster.
     local: Vec<LocalDump>,
     /// The gateway ports for pods without a proxy.
@@ -42,6 +47,15 @@ pub(crate) struct ConfigDump {
     pipes_opened: usize,
     /// How many times a direction of any forwarded connection has switched to bulk transfer, which reads in larger chunks.
     streams: usize,
+}
+
+#[derive(Debug, Serialize)]
+struct EgressPolicyDump {
+    name: String,
+    enforced: bool,
+    ceiling: bool,
+    /// The number of rules.
+    rules: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -202,6 +216,7 @@ impl ConfigDump {
             inbound: snapshot.inbound.values().map(|i| inbound(i)).collect(),
             peers: snapshot.peers.values().map(|p| peer(p)).collect(),
             mesh: snapshot.mesh.as_deref().map(mesh),
+            egress: snapshot.egress.policies().map(egress_policy).collect(),
             local: snapshot.local.iter().map(|(address, l)| local(*address, l)).collect(),
             doors: snapshot.gateway_ports.iter().map(|(listen, d)| gateway_port(*listen, d)).collect(),
             ingress: snapshot.ingress.as_deref().map(ingress),
@@ -253,6 +268,15 @@ fn outbound_port(number: u16, port: &OutboundPort) -> OutboundPortDump {
     OutboundPortDump { port: number, candidates: port.choices.iter().map(|c| candidate(c)).collect() }
 }
 
+fn egress_policy(policy: &EgressPolicy) -> EgressPolicyDump {
+    EgressPolicyDump {
+        name: policy.name.clone(),
+        enforced: policy.mode == PolicyMode::Enforce,
+        ceiling: policy.is_ceiling,
+        rules: policy.rules.len(),
+    }
+}
+
 fn mesh(mesh: &MeshConfig) -> MeshDump {
     MeshDump {
         addresses: mesh.addresses.iter().map(ToString::to_string).collect(),
@@ -276,7 +300,7 @@ fn local(address: IpAddr, destination: &LocalDestination) -> LocalDump {
             let ports = ports.keys().map(|&port| OutboundPortDump { port, candidates: Vec::new() });
             ("port-mappings", None, ports.collect())
         }
-        LocalDestination::Unmeshed | LocalDestination::DeletedService { .. } => {
+        LocalDestination::Unmeshed { .. } | LocalDestination::DeletedService { .. } => {
             ("unmeshed", None, Vec::new())
         }
         LocalDestination::Invalid => ("invalid", None, Vec::new()),

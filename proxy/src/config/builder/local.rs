@@ -108,14 +108,14 @@ impl SnapshotBuilder {
             }
             LocalItem::Pod(item) => LocalDestination::Pod(Box::new(self.local_pod(cluster, address, item))),
             LocalItem::PortMappings(ports) => LocalDestination::PortMappings(ports.clone()),
-            LocalItem::Unmeshed => match self.local.get(&address).map(Arc::as_ref) {
+            LocalItem::Unmeshed { in_cluster } => match self.local.get(&address).map(Arc::as_ref) {
                 Some(LocalDestination::Service(last)) => {
                     LocalDestination::DeletedService { last: last.clone(), deleted_at: Instant::now() }
                 }
                 Some(LocalDestination::DeletedService { last, deleted_at }) => {
                     LocalDestination::DeletedService { last: last.clone(), deleted_at: *deleted_at }
                 }
-                _ => LocalDestination::Unmeshed,
+                _ => LocalDestination::Unmeshed { in_cluster: *in_cluster },
             },
             LocalItem::Invalid => LocalDestination::Invalid,
         }

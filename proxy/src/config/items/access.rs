@@ -80,18 +80,13 @@ fn rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMessage> {
         deny,
     } = message;
     let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
-    let hosts = hosts.iter().map(|host| HostPattern::parse(host)).collect::<Result<_, _>>();
-    let addresses = addresses.iter().map(|range| range.parse::<Cidr>()).collect::<Result<_, _>>();
     Ok(AccessRule {
         identities,
         clusters,
         namespaces,
-        hosts: hosts.map_err(|error| InvalidMessage::new("access.rules.hosts", error.to_string()))?,
-        addresses: addresses.map_err(|error| InvalidMessage::new("access.rules.addresses", error))?,
-        ports: ports
-            .into_iter()
-            .map(|port| field::port(port, "access.rules.ports"))
-            .collect::<Result<_, _>>()?,
+        hosts: host_patterns(&hosts, "access.rules.hosts")?,
+        addresses: address_ranges(&addresses, "access.rules.addresses")?,
+        ports: port_numbers(&ports, "access.rules.ports")?,
         methods,
         paths: paths.map_err(|error| InvalidMessage::new("access.rules.paths", error.to_string()))?,
         token: token.map(token_rule),
@@ -101,6 +96,22 @@ fn rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMessage> {
             None => RuleAction::Allow,
         },
     })
+}
+
+pub(super) fn host_patterns(texts: &[String], name: &str) -> Result<Vec<HostPattern>, InvalidMessage> {
+    let parsed: Result<_, _> = texts.iter().map(|host| HostPattern::parse(host)).collect();
+    parsed.map_err(|error| InvalidMessage::new(name, error.to_string()))
+}
+
+pub(super) fn address_ranges(texts: &[String], name: &str) -> Result<Vec<Cidr>, InvalidMessage> {
+    texts
+        .iter()
+        .map(|range| range.parse::<Cidr>().map_err(|error| InvalidMessage::new(name, error)))
+        .collect()
+}
+
+pub(super) fn port_numbers(numbers: &[u32], name: &str) -> Result<Vec<u16>, InvalidMessage> {
+    numbers.iter().map(|port| field::port(*port, name)).collect()
 }
 
 fn token_rule(message: wire::TokenRule) -> Arc<TokenRule> {

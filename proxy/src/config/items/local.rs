@@ -47,8 +47,8 @@ pub(crate) enum LocalItem {
     Pod(LocalPodItem),
     /// The cluster IP or the pod that each mapped port of the address leads to.
     PortMappings(BTreeMap<u16, SocketAddr>),
-    /// A negative answer: the address is neither a cluster IP nor a meshed pod.
-    Unmeshed,
+    /// A negative answer: the address is neither a cluster IP nor a meshed pod. It may still belong to the cluster.
+    Unmeshed { in_cluster: bool },
     /// The agent's answer is invalid, so calls to the address are refused.
     Invalid,
 }
@@ -177,7 +177,7 @@ pub(super) fn destination(message: wire::LocalDestination) -> Result<(IpAddr, Lo
         Some(Kind::PortMappings(all)) => {
             LocalItem::PortMappings(all.ports.iter().map(port_mapping).collect::<Result<_, _>>()?)
         }
-        None => LocalItem::Unmeshed,
+        None => LocalItem::Unmeshed { in_cluster: message.in_cluster },
     };
     Ok((address(&message.address, "address")?, item))
 }

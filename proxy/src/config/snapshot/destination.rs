@@ -217,7 +217,7 @@ impl ConfigSnapshot {
             LocalDestination::Pod(_)
             | LocalDestination::PortMappings(_)
             | LocalDestination::DeletedService { .. }
-            | LocalDestination::Unmeshed
+            | LocalDestination::Unmeshed { .. }
             | LocalDestination::Invalid => None,
         }
     }

@@ -99,8 +99,8 @@ pub(crate) enum LocalDestination {
     PortMappings(BTreeMap<u16, SocketAddr>),
     /// A negative answer for a former cluster IP. Only open HTTP connections still reach its endpoints.
     DeletedService { last: LocalService, deleted_at: Instant },
-    /// A negative answer: calls are forwarded unchanged.
-    Unmeshed,
+    /// A negative answer: calls are forwarded unchanged. EgressPolicies apply unless the address is `in_cluster`.
+    Unmeshed { in_cluster: bool },
     /// The agent's answer is invalid: calls are refused.
     Invalid,
 }

@@ -195,7 +195,7 @@ async fn full_config_keeps_an_answer_that_was_subscribed_after_the_hello() {
     let mut discovery = discovery(&current);
     let [used, idle] = [2, 3].map(|host| std::net::IpAddr::from([127, 0, 0, host]));
     let upserts = [used, idle].map(|address| {
-        let local = wire::LocalDestination { address: field::address_bytes(address), kind: None };
+        let local = wire::LocalDestination { address: field::address_bytes(address), ..Default::default() };
         wire::ProxyItem { kind: Some(wire::proxy_item::Kind::Local(local)) }
     });
     let full = wire::ProxyDelta { mesh: Some(Default::default()), ..delta(1, true) };
@@ -243,7 +243,7 @@ async fn required_mesh_config_survives_a_delta_without_one() {
         discovery.store = Some(ConfigStore::new(directory.path()));
         discovery.set_requires_mesh(requires_mesh);
         discovery.builder.set_can_look_up(true);
-        let local = wire::LocalDestination { address: vec![127, 0, 0, 2], kind: None };
+        let local = wire::LocalDestination { address: vec![127, 0, 0, 2], ..Default::default() };
         let upserts = vec![wire::ProxyItem { kind: Some(wire::proxy_item::Kind::Local(local)) }];
         let meshed = wire::ProxyDelta { mesh: Some(Default::default()), upserts, ..delta(1, true) };
         discovery.apply(meshed.clone()).unwrap();

@@ -33,7 +33,13 @@ impl AgentState {
     pub(super) fn send(&self, full: bool, addresses: &[IpAddr], deletes: Vec<Vec<u8>>) {
         let answer = |address: &IpAddr| {
             let (kind, address) = (self.answers.get(address).cloned(), field::address_bytes(*address));
-            wire::ProxyItem { kind: Some(proxy_item::Kind::Local(wire::LocalDestination { address, kind })) }
+            wire::ProxyItem {
+                kind: Some(proxy_item::Kind::Local(wire::LocalDestination {
+                    address,
+                    kind,
+                    in_cluster: false,
+                })),
+            }
         };
         let key = |address| wire::ProxyItemKey { kind: Some(proxy_item_key::Kind::Local(address)) };
         let peers = self.peers.iter().filter(|_| full).cloned();

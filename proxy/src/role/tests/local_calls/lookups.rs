@@ -128,7 +128,7 @@ async fn local_answer_wins_over_the_endpoint_address_of_an_import() {
         MeshItem { addresses: vec![CALLER], lookup_ranges, refuse_unknown: true, ..MeshItem::default() };
     chain.client.set_mesh(Some(mesh));
     assert_eq!(call(&chain.client.context, app).await.as_deref(), Ok("west"), "no answer");
-    chain.client.apply(vec![ConfigItem::Local(app.ip(), LocalItem::Unmeshed)]);
+    chain.client.apply(vec![ConfigItem::Local(app.ip(), LocalItem::Unmeshed { in_cluster: true })]);
     assert_eq!(call(&chain.client.context, app).await.as_deref(), Ok("west"), "a negative answer");
     assert_eq!(chain.server.context.connections.dump().len(), 2);
     chain.client.apply(vec![ConfigItem::Local(app.ip(), LocalItem::Invalid)]);
