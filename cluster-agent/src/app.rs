@@ -239,6 +239,7 @@ impl Agent {
             locality: args.locality(),
             gateways: args.gateways.clone(),
             allowed: args.allowed.clone(),
+            allowed_external: args.allow_external_hosts.clone(),
             on_kubernetes: uid.is_some(),
             traffic: args.traffic,
             selector: args.interest_selector.clone(),

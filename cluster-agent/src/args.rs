@@ -12,6 +12,7 @@ use sealane_agent_identity::enroll::ProjectedTokenConfig;
 use sealane_agent_ingress::inputs::IngressNamespaces;
 use sealane_agent_inject::{IngressPodArgs, InjectArgs};
 use sealane_agent_k8s::Kubernetes;
+use sealane_agent_model::catalog::AllowedExternal;
 use sealane_agent_model::catalog::{MetadataError, annotation_error, label_error};
 use sealane_agent_model::index::NamespaceSelector;
 use sealane_agent_model::ip_allocator::AddressRange;
@@ -160,6 +161,10 @@ pub struct RunArgs {
     /// databases outside the cluster. Repeat the option for several ranges. Loopback addresses are never allowed.
     #[arg(long = "allow-endpoints", value_name = "CIDR", value_parser = parse_allowed)]
     pub allowed: Vec<Cidr>,
+    /// The outside hosts that a ForeignService of the type External may name, separated by commas: names, wildcards such as
+    /// `*.example.com`, or `*`. Add an address range (CIDR) if a host resolves to a loopback, link-local or cluster address.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    pub allow_external_hosts: Vec<AllowedExternal>,
     /// The private, loopback or link-local address ranges from which the agent may fetch the keys of token issuers, separated by
     /// commas. Public addresses are always allowed. Whoever can write an AccessPolicy can make the agent send HTTPS requests there.
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]

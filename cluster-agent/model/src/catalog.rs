@@ -4,9 +4,11 @@
 //! so two catalogs can be compared by pointer.
 
 mod endpoints;
+mod exit;
 mod labels;
 
 pub use endpoints::{ExportBackend, endpoint_id, locality_of};
+pub use exit::{AllowedExternal, EXIT_ADDRESS, ExitRejection, ExportedExit, InvalidAllowedExternal};
 pub use labels::is_exportable;
 pub use labels::{MetadataError, annotation_error, label_error};
 
@@ -46,6 +48,8 @@ pub struct LocalCluster {
     pub gateways: Vec<GatewayAddress>,
     /// The IP ranges to which this cluster's gateways may connect, in addition to pod addresses.
     pub allowed: Vec<Cidr>,
+    /// The outside hosts to which this cluster's gateways may connect as an exit.
+    pub allowed_external: Vec<AllowedExternal>,
     /// Whether this is a Kubernetes cluster, where nodes are shared between workloads.
     pub on_kubernetes: bool,
     /// The default traffic policy, for services that set none.
@@ -116,6 +120,8 @@ pub struct ExportShard {
     pub without_sessions: bool,
     /// The patterns of the foreign SPIFFE IDs that may call the service. Only this cluster's proxies receive them.
     pub foreign_callers: Vec<String>,
+    /// Set if a ForeignService of the type `External` has the export's name. Only this cluster's gateways receive it.
+    pub exit: Option<Result<Arc<ExportedExit>, ExitRejection>>,
 }
 
 impl ExportShard {
@@ -162,6 +168,8 @@ pub struct LocalCatalog {
     pub foreign: Arc<ForeignObjects>,
     /// The ForeignServices whose name a Service of the cluster has.
     pub taken_foreign_names: BTreeSet<ServiceKey>,
+    /// The cluster's address ranges with which the exits were built.
+    pub cluster_ranges: Vec<Cidr>,
 }
 
 impl LocalCatalog {
@@ -169,7 +177,7 @@ impl LocalCatalog {
     /// whether the catalog changed.
     pub fn update(&mut self, index: &ClusterIndex, own: &LocalCluster, touched: &AffectedKeys) -> bool {
         let mut changed = false;
-        for key in &touched.services {
+        for key in touched.services.union(&self.affected_exits(index, touched)) {
             let made = index.exports.get(key).map(|export| build_shard(index, own, key, export));
             let (made, errors) = made.unzip();
             changed |= shared_map::set(&mut self.shards, key, made);
@@ -213,6 +221,16 @@ impl LocalCatalog {
         }
         changed
     }
+
+    /// The present and former ForeignServices, if anything has changed that an exit depends on.
+    fn affected_exits(&mut self, index: &ClusterIndex, touched: &AffectedKeys) -> BTreeSet<ServiceKey> {
+        let ranges = if index.foreign.services.is_empty() { Vec::new() } else { index.lookup_ranges() };
+        if !touched.policies && self.foreign == index.foreign && self.cluster_ranges == ranges {
+            return BTreeSet::new();
+        }
+        self.cluster_ranges = ranges;
+        self.foreign.services.keys().chain(index.foreign.services.keys()).cloned().collect()
+    }
 }
 
 /// Messages about an export for its author.
@@ -244,7 +262,13 @@ fn build_shard(
     );
     annotations
         .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
-    let mut spec = export_of(index.services.get(key).map(|service| &service.facts), labels, annotations);
+    let exit = exit::accept(index, own, key);
+    if let Some(Err(reason)) = &exit {
+        diagnostics.notes.push(format!("ForeignService {key}: {reason}"));
+    }
+    let exit_facts = exit.as_ref().and_then(|exit| exit.as_deref().ok()).map(exit::service_facts);
+    let facts = index.services.get(key).map(|service| &service.facts).or(exit_facts.as_ref());
+    let mut spec = export_of(facts, labels, annotations);
     let mut backends = BTreeMap::new();
     if let Ok(spec) = &mut spec {
         if spec.ip_families.is_empty() {
@@ -262,7 +286,10 @@ fn build_shard(
         spec.ports.truncate(limit.ports as usize);
         // The objects' conditions say so if they are too large.
         spec.routing = index.routing.federated(key).unwrap_or_default();
-        backends = endpoints::join(index, own, key, spec, &mut diagnostics);
+        backends = match exit_facts {
+            Some(_) => exit::backends(index, own, key, spec),
+            None => endpoints::join(index, own, key, spec, &mut diagnostics),
+        };
         report_over_limit("endpoints", backends.len(), limit.endpoints, &mut diagnostics);
         endpoints::truncate_backends(&mut backends, limit.endpoints as usize);
     }
@@ -272,7 +299,10 @@ fn build_shard(
     let made = Export { spec, importers: export.importers.clone(), created: export.created };
     let ServiceExport { generation, without_sessions, .. } = *export;
     let foreign_callers = export.foreign_callers.clone();
-    (ExportShard { export: made, backends, notes, generation, without_sessions, foreign_callers }, error_text)
+    (
+        ExportShard { export: made, backends, notes, generation, without_sessions, foreign_callers, exit },
+        error_text,
+    )
 }
 
 /// Reports an error if an export has more ports or endpoints than the servers allow. They would reject the whole export.

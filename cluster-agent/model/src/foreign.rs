@@ -7,7 +7,7 @@ mod services;
 pub mod trust;
 
 use crate::catalog::{ExportShard, LocalCatalog, LocalCluster};
-use crate::index::foreign::{ForeignMeshSpec, IndexedForeign};
+use crate::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use crate::view::CachedView;
 use rejection::MeshRejection;
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
@@ -33,7 +33,7 @@ pub struct ForeignConfig {
     /// The accepted ForeignServices.
     pub services: BTreeMap<ServiceKey, ForeignImport>,
     /// The names whose imports are hidden, so that no export can take over the calls to a ForeignService. One that is not
-    /// accepted counts too, unless a Service has its name.
+    /// accepted counts too, unless a Service has its name. An exit hides nothing.
     pub hidden_imports: BTreeSet<ServiceKey>,
 }
 
@@ -184,18 +184,27 @@ impl<'a> ForeignInputs<'a> {
             config.meshes.insert(name.clone(), (spec.trust_domain.clone(), roots));
         }
         for (key, service) in &self.catalog.foreign.services {
-            if !self.catalog.taken_foreign_names.contains(key) {
+            let (mesh, (health, message)) = match &service.spec {
+                Ok(ForeignServiceSpec::Mesh(spec)) => {
+                    let state = match services::accept(self, key, spec, &meshes.accepted) {
+                        Ok(accepted) => {
+                            let state = services::health(self, &config, &accepted, service_errors.get(key));
+                            config.services.insert(key.clone(), accepted);
+                            state
+                        }
+                        Err(reason) => (ForeignHealth::NotAccepted, reason.to_string()),
+                    };
+                    (Some(spec.mesh.clone()), state)
+                }
+                Ok(ForeignServiceSpec::External(_)) => (None, services::exit_health(self.catalog, key)),
+                Err(error) => (None, (ForeignHealth::NotAccepted, error.to_string())),
+            };
+            // An invalid object with a ServiceExport is meant as an exit, and must not hide the exits of other clusters.
+            let may_be_of_mesh =
+                mesh.is_some() || service.spec.is_err() && !self.catalog.shards.contains_key(key);
+            if may_be_of_mesh && !self.catalog.taken_foreign_names.contains(key) {
                 config.hidden_imports.insert(key.clone());
             }
-            let mesh = service.spec.as_ref().ok().map(|spec| spec.mesh.clone());
-            let (health, message) = match services::accept(self, key, service, &meshes.accepted) {
-                Ok(accepted) => {
-                    let state = services::health(self, &config, &accepted, service_errors.get(key));
-                    config.services.insert(key.clone(), accepted);
-                    state
-                }
-                Err(reason) => (ForeignHealth::NotAccepted, reason.to_string()),
-            };
             reports.push(report(ForeignKind::Service, key, mesh, health, &message));
         }
         for (key, shard) in &self.catalog.shards {

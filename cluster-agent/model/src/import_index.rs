@@ -1,5 +1,6 @@
 //! Finds imports by address, for the workers of the node proxy, which hold only the imports that their pod calls. Pure.
 
+use crate::catalog::EXIT_ADDRESS;
 use crate::index::covering_ranges;
 use crate::proxy_config::{OutboundService, ProxyConfigItem, SharedProxyConfig, wire as convert};
 use crate::shared_map::{self, SharedMap};
@@ -31,7 +32,7 @@ fn addresses(config: &SharedProxyConfig, service: &ServiceKey) -> BTreeSet<IpAdd
         |candidate: &&Candidate| config.peers.get(&candidate.cluster).is_none_or(|peer| !peer.own);
     let endpoints =
         import.import.candidates.iter().filter(is_remote).filter_map(|candidate| match candidate.path {
-            CandidateRoute::Direct { address, .. } => Some(address),
+            CandidateRoute::Direct { address, .. } => (*address != EXIT_ADDRESS).then_some(address),
             CandidateRoute::Gateway { .. } => None,
         });
     import.addresses.iter().copied().chain(endpoints).collect()

@@ -23,7 +23,7 @@ pub use sent_rules::SentRules;
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus, RuleVersion};
 
-use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster};
+use crate::catalog::{ExportBackend, ExportShard, ExportedExit, LocalCatalog, LocalCluster};
 use crate::foreign::{ForeignConfig, ForeignImport};
 use crate::gateway_ports::GatewayPortMap;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
@@ -124,6 +124,8 @@ pub struct InboundService {
     pub without_sessions: bool,
     /// The patterns of the foreign SPIFFE IDs that may connect.
     pub foreign_callers: Vec<String>,
+    /// Set if the service is an exit.
+    pub exit: Option<Arc<ExportedExit>>,
 }
 
 /// One port of an inbound service.

@@ -95,7 +95,9 @@ impl ForeignMeshController {
         let (config, reports) =
             inputs.resolve(meshes, |name, spec| self.bundles.trust(name, spec, now), &service_errors);
         send_if_changed(&self.config, Some(Arc::new(config)));
-        self.summaries.set_foreign_reports(reports.clone());
+        // To the servers, a working exit is an ordinary export.
+        let reported = reports.iter().filter(|report| report.mesh.is_some() || !report.health.is_usable());
+        self.summaries.set_foreign_reports(reported.cloned().collect());
         send_if_changed(&self.statuses, (catalog.foreign.clone(), reports));
         self.bundles.save(self.leadership.may_write()).await;
     }

@@ -4,6 +4,7 @@ use crate::config_findings::AccessPolicyStates;
 use crate::ingress_findings::{self, route_findings, service_of};
 use sealane_agent_ingress::output::ParentConditions;
 use sealane_agent_model::desired::{ConditionDraft, shorten};
+use sealane_agent_model::index::policy::PolicyTarget;
 use sealane_agent_model::index::{IndexedPolicy, PolicyKey};
 use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::routing::RouteStatuses;
@@ -229,11 +230,12 @@ fn access_policy(
     services: &BTreeSet<ServiceKey>,
     conditions: Vec<ConditionDraft>,
 ) -> ConfigObject {
-    let mut description = vec![match policy.target.gateway() {
-        Some(name) => format!("applies to the clients of the Gateway {name}"),
-        None if !policy.target.has_pods() => "applies to the clients of all Gateways".to_owned(),
-        None if policy.selector.is_empty() => "applies to all pods".to_owned(),
-        None => format!("applies to the pods with {}", policy.selector),
+    let mut description = vec![match &policy.target {
+        PolicyTarget::Exit(name) => format!("applies to the callers of the exit {name}"),
+        PolicyTarget::Gateway(name) => format!("applies to the clients of the Gateway {name}"),
+        PolicyTarget::AllGateways => "applies to the clients of all Gateways".to_owned(),
+        _ if policy.selector.is_empty() => "applies to all pods".to_owned(),
+        _ => format!("applies to the pods with {}", policy.selector),
     }];
     description.extend(policy.mtls.map(|mode| format!("mTLS: {mode:?}")));
     description.extend(policy.access.as_deref().into_iter().flat_map(describe_access));

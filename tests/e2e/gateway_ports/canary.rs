@@ -30,6 +30,7 @@ fn imports(east: &LabCluster) -> Result<Vec<wire::ProxyItem>> {
         locality: Locality::default(),
         gateways: Vec::new(),
         allowed: Vec::new(),
+        allowed_external: Vec::new(),
         on_kubernetes: true,
         traffic: Default::default(),
         selector: Default::default(),

@@ -17,6 +17,7 @@ pub fn own() -> LocalCluster {
         locality: Locality { region: Some("r0".parse().unwrap()), zone: None },
         gateways: vec![],
         allowed: vec![],
+        allowed_external: Vec::new(),
         on_kubernetes: false,
         traffic: TrafficPolicy::Local,
         selector: NamespaceSelector::default(),

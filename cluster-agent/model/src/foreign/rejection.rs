@@ -35,8 +35,6 @@ pub(super) enum MeshRejection {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServiceRejection {
-    #[error(transparent)]
-    InvalidSpec(#[from] FieldError),
     #[error("spec.mesh: the namespace {namespace} has no accepted ForeignMesh {mesh}")]
     UnknownMesh { namespace: Namespace, mesh: ClusterName },
     #[error("the name is taken by a Service {0}: rename one of them")]

@@ -2,13 +2,12 @@
 
 use super::rejection::ServiceRejection;
 use super::{ForeignConfig, ForeignImport, ForeignInputs};
-use crate::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
+use crate::catalog::LocalCatalog;
+use crate::index::foreign::{ForeignMeshSpec, MeshServiceSpec, service_ports};
 use sealane_core::diagnostics::foreign::ForeignHealth;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::foreign::{Dialect, ForeignUpstream};
-use sealane_core::model::service::{
-    InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Tier,
-};
+use sealane_core::model::service::{InternalTrafficPolicy, ServiceType, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::view::{Candidate, CandidateRoute, Import};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +19,9 @@ const DERIVED_SERVICE_PREFIX: &str = "derived-";
 pub(super) fn accept(
     inputs: &ForeignInputs<'_>,
     key: &ServiceKey,
-    service: &IndexedForeign<ForeignServiceSpec>,
+    spec: &MeshServiceSpec,
     meshes: &BTreeMap<ClusterName, &ForeignMeshSpec>,
 ) -> Result<ForeignImport, ServiceRejection> {
-    let spec = service.spec.as_ref().map_err(Clone::clone)?;
     let mesh = meshes.get(&spec.mesh).ok_or_else(|| ServiceRejection::UnknownMesh {
         namespace: inputs.system_namespace().clone(),
         mesh: spec.mesh.clone(),
@@ -61,14 +59,10 @@ pub(super) fn accept(
 
 fn import(
     key: &ServiceKey,
-    spec: &ForeignServiceSpec,
+    spec: &MeshServiceSpec,
     gateways: impl Iterator<Item = GatewayAddress>,
 ) -> Import {
-    let port = |port: &u16| {
-        let (name, app_protocol) = (format!("port-{port}").parse().ok()?, spec.app_protocol.clone());
-        Some(Port { name, protocol: Protocol::Tcp, port: *port, app_protocol })
-    };
-    let ports: Vec<Port> = spec.ports.iter().filter_map(port).collect();
+    let ports = service_ports(&spec.ports, spec.app_protocol.as_ref());
     let candidate = |address| Candidate {
         draining: false,
         tier: Tier::Remote,
@@ -98,6 +92,17 @@ fn import(
         clusters: BTreeSet::from([spec.mesh.clone()]),
         unreached: BTreeMap::new(),
         routing: None,
+    }
+}
+
+/// The health of a ForeignService of the type `External`.
+pub(super) fn exit_health(catalog: &LocalCatalog, key: &ServiceKey) -> (ForeignHealth, String) {
+    match catalog.shards.get(key).and_then(|shard| shard.exit.as_ref()) {
+        Some(Ok(exit)) => {
+            (ForeignHealth::Ready, format!("this cluster's gateways connect to {}", exit.spec.host))
+        }
+        Some(Err(reason)) => (ForeignHealth::NotAccepted, reason.to_string()),
+        None => (ForeignHealth::NotAccepted, format!("it is not exported: create a ServiceExport {key}")),
     }
 }
 

@@ -1,6 +1,10 @@
 //! ForeignMeshes and ForeignServices. An object with an invalid spec stays in the index and has no effect, so that a mistake
 //! never keeps a former trust.
 
+mod exit;
+
+pub use exit::{ExitSpec, TlsOrigination};
+
 use super::policy::SystemNamespace;
 use super::{FieldError, describe_parse_error, millis, name_of, namespace_of, non_empty};
 use crate::condition::Condition;
@@ -9,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::model::foreign::Dialect;
+use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{ClusterName, ServiceKey, ServiceName, TrustDomain};
 use sealane_core::time::{Millis, parse_duration};
 use sealane_trust::spiffe_bundle::SpiffeBundle;
@@ -18,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The limit on a mesh's gateways, and on a service's ports and identities.
@@ -79,7 +85,16 @@ pub struct BundleEndpoint {
 
 /// The spec of a ForeignService.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForeignServiceSpec {
+pub enum ForeignServiceSpec {
+    /// A service of a foreign mesh.
+    Mesh(MeshServiceSpec),
+    /// An exit to outside hosts.
+    External(Arc<ExitSpec>),
+}
+
+/// A service of a foreign mesh.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MeshServiceSpec {
     /// The name of its ForeignMesh.
     pub mesh: ClusterName,
     /// Its name in that mesh.
@@ -114,6 +129,8 @@ struct RawBundle {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct RawService {
+    #[serde(rename = "type")]
+    _type: Option<String>,
     mesh: String,
     host: String,
     ports: Vec<Value>,
@@ -208,33 +225,74 @@ impl ForeignServiceSpec {
     /// # Errors
     /// Fails with the first invalid field.
     pub fn parse(spec: &Value) -> Result<Self, FieldError> {
-        let RawService { mesh, host, ports, app_protocol, identities } = deserialize(spec)?;
-        let number = |port: &Value| u16::try_from(port.as_u64()?).ok().filter(|port| *port != 0);
-        let ports: Option<BTreeSet<u16>> = ports.iter().map(number).collect();
-        let ports = ports.filter(|ports| (1..=MAX_LIST_ENTRIES).contains(&ports.len())).ok_or_else(|| {
-            FieldError::new(
-                "spec.ports",
-                format!("must list 1 to {MAX_LIST_ENTRIES} port numbers, such as [80, 443]"),
-            )
-        })?;
+        match &spec["type"] {
+            kind if kind == "External" => ExitSpec::parse(spec).map(|exit| Self::External(Arc::new(exit))),
+            kind if kind == "Mesh" || kind.is_null() => MeshServiceSpec::parse(spec).map(Self::Mesh),
+            _ => Err(FieldError::new("spec.type", "must be Mesh or External")),
+        }
+    }
+}
+
+impl ForeignObjects {
+    /// The valid ForeignService of the type `External` with this name.
+    #[must_use]
+    pub fn exit(&self, key: &ServiceKey) -> Option<&Arc<ExitSpec>> {
+        match &self.services.get(key)?.spec {
+            Ok(ForeignServiceSpec::External(exit)) => Some(exit),
+            Ok(ForeignServiceSpec::Mesh(_)) | Err(_) => None,
+        }
+    }
+}
+
+impl MeshServiceSpec {
+    fn parse(spec: &Value) -> Result<Self, FieldError> {
+        let RawService { mesh, host, ports, app_protocol, identities, .. } = deserialize(spec)?;
+        let ports = parse_ports(&ports)?;
         if identities.is_empty() {
             return Err(FieldError::new(
                 "spec.identities",
                 "must list the SPIFFE IDs of the service's servers",
             ));
         }
-        let app_protocol = app_protocol.filter(|protocol| !protocol.is_empty());
-        if app_protocol.as_ref().is_some_and(|protocol| !is_protocol(protocol)) {
-            return Err(FieldError::new("spec.appProtocol", "must be a protocol name, such as http or grpc"));
-        }
-        let (mesh, host) = (parse("spec.mesh", &mesh)?, parse("spec.host", &host)?);
-        Ok(ForeignServiceSpec {
-            mesh,
-            host,
+        Ok(MeshServiceSpec {
             ports,
-            app_protocol,
+            app_protocol: parse_app_protocol(app_protocol)?,
+            mesh: parse("spec.mesh", &mesh)?,
+            host: parse("spec.host", &host)?,
             identities: parse_list("spec.identities", &identities)?,
         })
+    }
+}
+
+/// The Service ports of a ForeignService.
+pub(crate) fn service_ports(numbers: &BTreeSet<u16>, app_protocol: Option<&String>) -> Vec<Port> {
+    let port = |port: &u16| {
+        let name = format!("port-{port}").parse().ok()?;
+        Some(Port { name, protocol: Protocol::Tcp, port: *port, app_protocol: app_protocol.cloned() })
+    };
+    numbers.iter().filter_map(port).collect()
+}
+
+fn port_number(port: &Value) -> Option<u16> {
+    u16::try_from(port.as_u64()?).ok().filter(|port| *port != 0)
+}
+
+fn parse_ports(ports: &[Value]) -> Result<BTreeSet<u16>, FieldError> {
+    let ports: Option<BTreeSet<u16>> = ports.iter().map(port_number).collect();
+    ports.filter(|ports| (1..=MAX_LIST_ENTRIES).contains(&ports.len())).ok_or_else(|| {
+        FieldError::new(
+            "spec.ports",
+            format!("must list 1 to {MAX_LIST_ENTRIES} port numbers, such as [80, 443]"),
+        )
+    })
+}
+
+fn parse_app_protocol(written: Option<String>) -> Result<Option<String>, FieldError> {
+    match written.filter(|protocol| !protocol.is_empty()) {
+        Some(protocol) if !is_protocol(&protocol) => {
+            Err(FieldError::new("spec.appProtocol", "must be a protocol name, such as http or grpc"))
+        }
+        valid => Ok(valid),
     }
 }
 

@@ -251,12 +251,14 @@ pub(super) fn inbound(
     serves: impl Fn(&ExportBackend) -> bool,
 ) -> Option<InboundService> {
     let spec = shard.export.spec.as_ref().ok()?;
+    let exit = shard.exit.clone().and_then(Result::ok);
     let target = |backend: &ExportBackend, app_port: u16| InboundTarget {
         endpoint: backend.endpoint.id.clone(),
         address: backend.endpoint.address,
         app_port,
         inbound_port: backend.endpoint.inbound_port,
-        ready: backend.endpoint.ready,
+        // A gateway that does not know exits must not dial their placeholder address.
+        ready: backend.endpoint.ready && exit.is_none(),
         spiffe_id: backend.endpoint.spiffe_id.clone(),
         policy_subject: backend.policy_subject.clone(),
         access: backend.access.clone(),
@@ -287,5 +289,6 @@ pub(super) fn inbound(
         importers,
         without_sessions,
         foreign_callers: shard.foreign_callers.clone(),
+        exit,
     })
 }

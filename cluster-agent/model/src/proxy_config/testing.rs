@@ -32,6 +32,7 @@ pub fn own() -> LocalCluster {
         locality: Locality::default(),
         gateways: vec![],
         allowed: vec![],
+        allowed_external: Vec::new(),
         on_kubernetes: false,
         traffic: TrafficPolicy::Local,
         selector: NamespaceSelector::default(),
@@ -141,6 +142,7 @@ pub fn shard(pods: &[&str]) -> ExportShard {
         generation: Some(3),
         without_sessions: false,
         foreign_callers: Vec::new(),
+        exit: None,
     }
 }
 

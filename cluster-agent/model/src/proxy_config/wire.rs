@@ -5,6 +5,7 @@ use super::{
     GatewayImport, InboundService, InboundTarget, OutboundService, ProxyConfigItem, ProxyConfigItemKey,
     TrustedPeer,
 };
+use crate::catalog::ExportedExit;
 use crate::gateway_ports::GatewayPortKey;
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
@@ -78,7 +79,20 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         access: policies.to_wire(),
         without_sessions: value.without_sessions,
         foreign_callers: value.foreign_callers.clone(),
-        exit: None,
+        exit: value.exit.as_deref().map(exit),
+    }
+}
+
+fn exit(value: &ExportedExit) -> wire::Exit {
+    wire::Exit {
+        host: value.spec.host.to_string(),
+        cluster_ranges: value.cluster_ranges.iter().map(ToString::to_string).collect(),
+        allowed_ranges: value.allowed_ranges.iter().map(ToString::to_string).collect(),
+        tls: value.spec.tls.as_ref().map(|tls| wire::ExitTls {
+            port: tls.port.map(u32::from),
+            roots: tls.roots.clone(),
+            client_certificate: tls.client_certificate,
+        }),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! This module is pure: it does no I/O.
 
+use sealane_agent_model::catalog::EXIT_ADDRESS;
 use sealane_agent_model::proxy_config::{OutboundService, SharedProxyConfig};
 use sealane_agent_model::view::CachedView;
 use sealane_core::model::service::{Port, Protocol};
@@ -53,7 +54,7 @@ pub(super) fn select_endpoints(
     let mut more = first.clone();
     for outbound in common.outbound.values() {
         let mut seen = BTreeSet::new();
-        for (cluster, target) in endpoints(outbound) {
+        for (cluster, target) in endpoints(outbound).filter(|(_, target)| target.at.ip() != EXIT_ADDRESS) {
             let pool = if seen.insert(cluster) { &mut first } else { &mut more };
             if let Some(found) = pool.get_mut(cluster) {
                 add(found, target);

@@ -12,6 +12,7 @@ fn exported(fixture: &mut SinkFixture, reason: InvalidExportReason) {
     let export = Export { spec: Err(reason), importers: None, created: Millis(1) };
     let shard = ExportShard {
         foreign_callers: Vec::new(),
+        exit: None,
         without_sessions: false,
         export,
         backends: BTreeMap::new(),

@@ -65,7 +65,8 @@ impl IndexedPolicy {
         ];
         let mtls = spec.take_enum("mtls", mtls_modes, PodMtlsMode::Strict);
         let mut rule_parser = RuleParser::new(&key.namespace, millis(meta.creation_timestamp));
-        rule_parser.is_for_gateway = spec.fields.remove("targetRef").is_some();
+        rule_parser.is_for_exit = matches!(target, PolicyTarget::Exit(_));
+        rule_parser.is_for_gateway = spec.fields.remove("targetRef").is_some() && !rule_parser.is_for_exit;
         let rules = spec.rules(&mut rule_parser);
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
         let mode = mode.unwrap_or(PolicyMode::Enforce);

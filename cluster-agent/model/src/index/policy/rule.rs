@@ -40,12 +40,19 @@ pub(super) struct RuleParser<'a> {
     namespace: &'a Namespace,
     policy_created: Millis,
     pub(super) is_for_gateway: bool,
+    pub(super) is_for_exit: bool,
     pub(super) key_sources: BTreeMap<String, KeySource>,
 }
 
 impl<'a> RuleParser<'a> {
     pub(super) fn new(namespace: &'a Namespace, policy_created: Millis) -> Self {
-        RuleParser { namespace, policy_created, is_for_gateway: false, key_sources: BTreeMap::new() }
+        RuleParser {
+            namespace,
+            policy_created,
+            is_for_gateway: false,
+            is_for_exit: false,
+            key_sources: BTreeMap::new(),
+        }
     }
 
     /// Parses the rule at the field `path`.
@@ -167,6 +174,9 @@ impl<'a> RuleParser<'a> {
     ) -> Result<AccessRule, FieldError> {
         if !rule.is_http() {
             return Err(http.error(if_not_http));
+        }
+        if self.is_for_exit {
+            return Err(http.error("an exit does not check requests; name only callers and ports"));
         }
         if rule.ports.is_empty() && !self.is_for_gateway {
             return Err(http.missing("ports", "name the pod's ports that speak HTTP"));

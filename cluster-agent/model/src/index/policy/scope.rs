@@ -30,14 +30,13 @@ impl ClusterIndex {
         self.backing.of_pod(key, &pod.ips)
     }
 
-    /// The Services that have a pod which the policy selects. A policy without a selector has all Services in its scope.
+    /// The Services that have a pod which the policy selects, or its exit. A policy without a selector has all Services in its scope.
     #[must_use]
     pub fn services_selected_by(&self, key: &PolicyKey) -> BTreeSet<ServiceKey> {
-        self.policies
-            .get(key)
-            .filter(|policy| policy.target.has_pods())
-            .map(|policy| self.services_matching(key, &policy.selector))
-            .unwrap_or_default()
+        match self.policies.get(key) {
+            Some(policy) if policy.target.has_pods() => self.services_matching(key, &policy.selector),
+            policy => policy.and_then(|policy| policy.target.exit(&key.namespace)).into_iter().collect(),
+        }
     }
 
     /// The Services that a policy with this key and this selector would select.

@@ -1,17 +1,21 @@
 //! What decides which policies apply to an endpoint. A gateway gets it as text, and sends it back to ask for these policies.
 
 use crate::index::{ClusterIndex, PodInfo};
-use sealane_core::name::{Namespace, PodKey};
+use sealane_core::name::{Namespace, PodKey, ServiceKey};
 use sealane_route::access::AccessTable;
 use std::fmt;
 
-/// The pod or the namespace whose policies apply to an endpoint.
+const EXIT_PREFIX: &str = "exit:";
+
+/// The pod, the namespace or the exit whose policies apply to an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub enum PolicySubject<'a> {
     /// A pod, with its UID if that is known. It has the policies of its own namespace, also behind a Service of another.
     Pod(&'a PodKey, Option<&'a str>),
     /// The Service's namespace, for an endpoint without a pod.
     Namespace(&'a Namespace),
+    /// An exit.
+    Exit(&'a ServiceKey),
 }
 
 impl PolicySubject<'_> {
@@ -19,6 +23,7 @@ impl PolicySubject<'_> {
         match self {
             PolicySubject::Pod(key, _) => &key.namespace,
             PolicySubject::Namespace(namespace) => namespace,
+            PolicySubject::Exit(key) => &key.namespace,
         }
     }
 
@@ -27,12 +32,16 @@ impl PolicySubject<'_> {
         let pod = match self {
             PolicySubject::Pod(key, uid) => Some(index.pod_with_uid(key, uid)?),
             PolicySubject::Namespace(_) => None,
+            PolicySubject::Exit(key) => return Some(index.access_to_exit(key)),
         };
         Some(index.access_to(self.namespace(), pod))
     }
 
     /// Like [`Self::access`], for the text form.
     pub(crate) fn access_by_text(index: &ClusterIndex, text: &str) -> Option<AccessTable> {
+        if let Some(exit) = text.strip_prefix(EXIT_PREFIX) {
+            return Some(index.access_to_exit(&ServiceKey::parse(exit).ok()?));
+        }
         let mut parts = text.splitn(3, '/');
         let namespace = parts.next()?.parse().ok()?;
         match parts.next() {
@@ -50,6 +59,7 @@ impl fmt::Display for PolicySubject<'_> {
             PolicySubject::Pod(key, Some(uid)) => write!(f, "{key}/{uid}"),
             PolicySubject::Pod(key, None) => write!(f, "{key}"),
             PolicySubject::Namespace(namespace) => write!(f, "{namespace}"),
+            PolicySubject::Exit(key) => write!(f, "{EXIT_PREFIX}{key}"),
         }
     }
 }

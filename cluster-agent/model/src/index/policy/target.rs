@@ -1,4 +1,4 @@
-//! What an AccessPolicy applies to: pods, or the listeners of a Gateway in its own namespace.
+//! What an AccessPolicy applies to: pods, or a Gateway or an exit in its own namespace.
 //!
 //! An invalid policy applies to everything that its author may have meant, so that it fails closed.
 
@@ -6,7 +6,7 @@ use super::fields::Fields;
 use super::rule::GATEWAY_CLIENT_FIELDS;
 use super::{IndexedPolicy, PolicyKey};
 use crate::index::{ClusterIndex, FieldError};
-use sealane_core::name::Namespace;
+use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::text::is_likely_typo;
 use sealane_route::access::AccessTable;
 use sealane_route::object::GATEWAY_GROUP;
@@ -22,9 +22,11 @@ pub enum PolicyTarget {
     Pods,
     /// The Gateway with this name.
     Gateway(String),
-    /// All Gateways of its namespace.
+    /// The ForeignService of the type `External` with this name.
+    Exit(String),
+    /// All Gateways and exits of its namespace.
     AllGateways,
-    /// The pods that its selector matches, and all Gateways of its namespace.
+    /// The pods that its selector matches, and all Gateways and exits of its namespace.
     PodsAndGateways,
 }
 
@@ -33,11 +35,14 @@ impl PolicyTarget {
     #[must_use]
     pub fn of_spec(spec: &Value) -> Self {
         let reference = &spec["targetRef"];
-        let is_gateway =
-            reference["kind"].as_str().is_some_and(|kind| is_likely_typo(&kind.to_lowercase(), "gateway"));
-        match gateway_name(reference) {
+        let kind = reference["kind"].as_str().unwrap_or_default().to_lowercase();
+        let [is_gateway, is_exit] = ["gateway", "foreignservice"].map(|name| is_likely_typo(&kind, name));
+        match target_name(reference) {
             _ if !has_gateway_key(spec) => PolicyTarget::Pods,
-            _ if !is_gateway || spec.get("podSelector").is_some() => PolicyTarget::PodsAndGateways,
+            _ if !(is_gateway || is_exit) || spec.get("podSelector").is_some() => {
+                PolicyTarget::PodsAndGateways
+            }
+            Some(name) if is_exit => PolicyTarget::Exit(name.to_owned()),
             Some(name) => PolicyTarget::Gateway(name.to_owned()),
             None => PolicyTarget::AllGateways,
         }
@@ -61,6 +66,18 @@ impl PolicyTarget {
         if let PolicyTarget::Gateway(name) = self { Some(name) } else { None }
     }
 
+    /// The exit, if the policy applies to exactly one. `namespace` is the policy's.
+    #[must_use]
+    pub fn exit(&self, namespace: &Namespace) -> Option<ServiceKey> {
+        let PolicyTarget::Exit(name) = self else { return None };
+        Some(ServiceKey { namespace: namespace.clone(), name: name.parse().ok()? })
+    }
+
+    /// Whether the policy applies to this Gateway or exit.
+    fn includes(&self, named: &PolicyTarget) -> bool {
+        self == named || matches!(self, PolicyTarget::AllGateways | PolicyTarget::PodsAndGateways)
+    }
+
     /// The smallest target that includes both.
     #[must_use]
     pub fn union(&self, other: &PolicyTarget) -> PolicyTarget {
@@ -72,7 +89,7 @@ impl PolicyTarget {
     }
 }
 
-fn gateway_name(reference: &Value) -> Option<&str> {
+fn target_name(reference: &Value) -> Option<&str> {
     let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
     reference["name"]
         .as_str()
@@ -97,21 +114,27 @@ pub(super) fn check_target_ref(spec: &Value, namespace: &Namespace) -> Result<()
     let reference = Fields::new("spec.targetRef".to_owned(), written)?;
     reference.forbid(&["sectionName", "port"], "is not supported; name hosts or ports in the rules")?;
     reference.allow_only(&[&["group", "kind", "name", "namespace"]])?;
-    if written["kind"] != "Gateway" {
-        return Err(reference.error_in("kind", "must be Gateway; to protect pods, use podSelector"));
-    }
-    for (name, only) in [("group", GATEWAY_GROUP), ("namespace", namespace.as_str())] {
+    let (kind, group) = match written["kind"].as_str() {
+        Some(kind @ "Gateway") => (kind, GATEWAY_GROUP),
+        Some(kind @ "ForeignService") => (kind, "sealane.dev"),
+        _ => {
+            return Err(reference
+                .error_in("kind", "must be Gateway or ForeignService; to protect pods, use podSelector"));
+        }
+    };
+    for (name, only) in [("group", group), ("namespace", namespace.as_str())] {
         if reference.has(name) && written[name] != only {
             return Err(reference.error_in(name, format!("must be {only}, or be omitted")));
         }
     }
-    gateway_name(written).ok_or_else(|| reference.error_in("name", "must be the name of a Gateway"))?;
+    target_name(written)
+        .ok_or_else(|| reference.error_in("name", format!("must be the name of a {kind}")))?;
     match ["podSelector", "mtls"].into_iter().find(|name| spec.get(name).is_some()) {
         Some(name) => {
             Err(FieldError::new(format!("spec.{name}"), "is for pods; move it to a policy without targetRef"))
         }
         None if spec.get("rules").is_none() => {
-            Err(FieldError::new("spec.rules", "is missing; a policy for a Gateway needs rules"))
+            Err(FieldError::new("spec.rules", format!("is missing; a policy for a {kind} needs rules")))
         }
         None => Ok(()),
     }
@@ -125,10 +148,19 @@ impl ClusterIndex {
         namespace: &Namespace,
         name: &str,
     ) -> Vec<(&PolicyKey, &IndexedPolicy)> {
-        let applies = |target: &PolicyTarget| {
-            *target != PolicyTarget::Pods && target.gateway().is_none_or(|own| own == name)
-        };
-        self.policies_in(namespace).filter(|(_, policy)| applies(&policy.target)).collect()
+        let gateway = PolicyTarget::Gateway(name.to_owned());
+        self.policies_in(namespace).filter(|(_, policy)| policy.target.includes(&gateway)).collect()
+    }
+
+    /// The policies that restrict an exit's callers: those that name it, and those of any endpoint without a pod.
+    #[must_use]
+    pub fn access_to_exit(&self, key: &ServiceKey) -> AccessTable {
+        let exit = PolicyTarget::Exit(key.name.to_string());
+        self.policies_in(&key.namespace)
+            .filter(|(_, policy)| policy.target.includes(&exit) && !policy.selects(None))
+            .chain(self.policies_of(&key.namespace, None))
+            .filter_map(|(_, policy)| policy.access.clone())
+            .collect()
     }
 
     /// The policies that restrict a Gateway's clients.

@@ -7,6 +7,7 @@
 //! are the local gateways that lead there.
 
 use super::remote_networks::RemoteClusterRoute;
+use sealane_agent_model::catalog::EXIT_ADDRESS;
 use sealane_agent_model::desired::{DesiredInputs, family_of};
 use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::model::endpoint::Locality;
@@ -84,7 +85,7 @@ fn direct_backend<'a>(
                 node: None,
                 is_gateway: false,
             };
-            Some((id, backend))
+            (*address != EXIT_ADDRESS).then_some((id, backend))
         }
         CandidateRoute::Gateway { .. } => None,
     }

@@ -1,7 +1,7 @@
 //! Computes the status conditions of each AccessPolicy. Pure.
 
 use sealane_agent_model::desired::{ConditionDraft, shorten};
-use sealane_agent_model::index::policy::{DeniedServicePort, PodMtlsMode};
+use sealane_agent_model::index::policy::{DeniedServicePort, PodMtlsMode, PolicyTarget};
 use sealane_agent_model::index::{
     ClusterIndex, IndexedPolicy, OPEN_PORTS, PodInfo, PolicyKey, SidecarBypass, WorkerFault,
 };
@@ -236,13 +236,23 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
 }
 
-/// The `Enforced` condition of a policy for a Gateway, whose clients cannot bypass its proxies.
+/// The `Enforced` condition of a policy for a Gateway or an exit, whose clients cannot bypass its proxies.
 fn enforced_at_gateway(index: &ClusterIndex, key: &PolicyKey, policy: &IndexedPolicy) -> ConditionDraft {
-    let (status, reason, message) = match policy.target.gateway() {
-        Some(name) if !index.routing.has_gateway(&key.namespace, name) => {
+    let (status, reason, message) = match &policy.target {
+        PolicyTarget::Exit(name)
+            if policy.target.exit(&key.namespace).and_then(|exit| index.foreign.exit(&exit)).is_none() =>
+        {
+            (
+                "False",
+                "NoExit",
+                format!("{}/{name} is no valid ForeignService of the type External", key.namespace),
+            )
+        }
+        PolicyTarget::Gateway(name) if !index.routing.has_gateway(&key.namespace, name) => {
             ("False", "NoGateway", format!("Sealane serves no Gateway {}/{name}", key.namespace))
         }
         _ if policy.mode() == Some(PolicyMode::Audit) => ("False", "Audit", AUDIT_MESSAGE.to_owned()),
+        PolicyTarget::Exit(_) => ("True", "Enforced", "it applies to every caller of its exit".to_owned()),
         _ => ("True", "Enforced", "it applies to every client of its Gateway".to_owned()),
     };
     ConditionDraft::new("Enforced", status, reason, message)
