@@ -88,6 +88,9 @@ agent:
   # -- The private CIDR ranges from which the agent may fetch the keys of token issuers, such as the address of an issuer in the
   # cluster. Public addresses are always allowed
   jwksAllowedRanges: []
+  # -- The outside hosts for which this cluster's gateways may be an exit, such as `api.example.com` or `*.example.com`. Add a CIDR
+  # range if a host resolves to a loopback, link-local or cluster address
+  allowExternalHosts: []
   # -- Extra arguments for `sealane agent run`
   extraArgs: []
   # -- More environment variables, as a list of `{name: …, value: …}` or `{name: …, valueFrom: …}`: for instance `HTTPS_PROXY`
@@ -152,6 +155,9 @@ gateway:
   # -- The CIDR ranges of load balancers that send the client's address with PROXY protocol version 2, such as `10.0.0.0/8`.
   # Every connection from them must start with the PROXY header
   proxyProtocolFrom: []
+  # -- The client certificates that the gateways present to outside hosts, as a list of `{service: NAMESPACE/NAME, secretName: …}`.
+  # Each names a ForeignService, and a TLS Secret in the release's namespace
+  exitCertificates: []
   # -- Extra arguments for `sealane proxy`
   extraArgs: []
   service:

@@ -59,6 +59,9 @@ spec:
             {{- if .Values.dns.enabled }}
             - --dns-listen={{ $host }}:5353
             {{- end }}
+            {{- range .Values.agent.allowExternalHosts }}
+            - --allow-external-hosts={{ . }}
+            {{- end }}
             {{- range .Values.agent.jwksAllowedRanges }}
             - --jwks-allowed-ranges={{ . }}
             {{- end }}

@@ -65,6 +65,9 @@ spec:
             {{- range .Values.gateway.proxyProtocolFrom }}
             - --proxy-protocol-from={{ . }}
             {{- end }}
+            {{- if .Values.gateway.exitCertificates }}
+            - --exit-certificates=/etc/sealane/exits
+            {{- end }}
             - --log={{ .Values.gateway.log }}
             - --log-format={{ .Values.gateway.logFormat }}
             {{- range .Values.gateway.extraArgs }}
@@ -93,6 +96,9 @@ spec:
           securityContext: {{- include "sealane.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: identity, mountPath: /etc/sealane/identity, readOnly: true}
+            {{- if .Values.gateway.exitCertificates }}
+            - {name: exits, mountPath: /etc/sealane/exits, readOnly: true}
+            {{- end }}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: identity
@@ -106,6 +112,21 @@ spec:
                   name: sealane-roots
                   items:
                     - {key: roots.pem, path: roots.pem}
+        {{- with .Values.gateway.exitCertificates }}
+        - name: exits
+          projected:
+            defaultMode: 0400
+            sources:
+              {{- range . }}
+              - secret:
+                  name: {{ .secretName | quote }}
+                  # A missing Secret fails only its own exit, and does not stop the gateway.
+                  optional: true
+                  items:
+                    - {key: tls.crt, path: {{ .service }}/tls.crt}
+                    - {key: tls.key, path: {{ .service }}/tls.key}
+              {{- end }}
+        {{- end }}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
       {{- with .Values.gateway.nodeSelector }}

@@ -39,7 +39,7 @@ spec:
           description: >-
             Defines who may call the selected pods, or all pods of its namespace. In the namespace of Sealane's agent it applies to
             the pods of every namespace. If several policies apply to a pod, one matching policy allows the caller, unless
-            a deny rule matches. With targetRef it applies to the clients of a Gateway instead.
+            a deny rule matches. With targetRef it applies to the clients of a Gateway or an exit instead.
           type: object
           x-kubernetes-preserve-unknown-fields: true
           x-kubernetes-validations:
@@ -82,7 +82,7 @@ spec:
                     || !self.rules.exists(r, has(r.http) && !has(r.http.ports) || has(r.deny) && has(r.deny.http) && !has(r.deny.http.ports))
                   message: an http rule for pods needs ports
                 - rule: >-
-                    has(self.targetRef) || !has(self.rules)
+                    has(self.targetRef) && self.targetRef.kind == 'Gateway' || !has(self.rules)
                     || !self.rules.exists(r, has(r.hosts) || has(r.addresses)
                     || has(r.http) && (has(r.http.hosts) || has(r.http.addresses))
                     || has(r.deny) && (has(r.deny.hosts) || has(r.deny.addresses)
@@ -91,7 +91,7 @@ spec:
                     || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e, has(e.hosts) || has(e.addresses))))
                   message: hosts and addresses need spec.targetRef with a Gateway
                 - rule: >-
-                    !has(self.targetRef) || !has(self.rules)
+                    !has(self.targetRef) || self.targetRef.kind != 'Gateway' || !has(self.rules)
                     || !self.rules.exists(r, has(r.identities) || has(r.clusters) || has(r.namespaces)
                     || has(r.http) && (has(r.http.identities) || has(r.http.clusters) || has(r.http.namespaces))
                     || has(r.deny) && (has(r.deny.identities) || has(r.deny.clusters) || has(r.deny.namespaces)
@@ -119,7 +119,7 @@ spec:
               properties:
                 targetRef:
                   nullable: true
-                  description: A Gateway in the policy's namespace. The policy then applies to its listeners, and to no pod.
+                  description: A Gateway or a ForeignService of the type External in the policy's namespace. The policy then applies to it, and to no pod.
                   type: object
                   required: [kind, name]
                   x-kubernetes-preserve-unknown-fields: true
@@ -131,9 +131,9 @@ spec:
                         + (has(self.name) ? 1 : 0)
                       message: "has an unknown field, or a field without a value; its fields are group, kind, name"
                   properties:
-                    group: {description: The API group. It may be omitted., type: string, enum: [gateway.networking.k8s.io]}
-                    kind: {description: The kind of the target., type: string, enum: [Gateway]}
-                    name: {description: The Gateway's name., type: string, maxLength: 253, pattern: '^[a-z0-9.-]+$'}
+                    group: {description: The API group. It may be omitted., type: string, enum: [gateway.networking.k8s.io, sealane.dev]}
+                    kind: {description: The kind of the target., type: string, enum: [Gateway, ForeignService]}
+                    name: {description: The target's name., type: string, maxLength: 253, pattern: '^[a-z0-9.-]+$'}
                 podSelector:
                   nullable: true
                   description: The pods that the policy applies to. The default is all pods.

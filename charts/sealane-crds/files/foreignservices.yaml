@@ -1,4 +1,4 @@
-# A service of a foreign mesh.
+# A service of a foreign mesh, or an exit to outside hosts.
 #
 # The agent checks the values, and reports errors in the condition Accepted. The schema keeps unknown fields, so that the agent
 # rejects a misspelt field instead of the API server dropping it.
@@ -27,13 +27,15 @@ spec:
         status: {}
       additionalPrinterColumns:
         - {name: Mesh, type: string, jsonPath: .spec.mesh, description: The name of the ForeignMesh.}
-        - {name: Host, type: string, jsonPath: .spec.host, description: The service's name in that mesh.}
+        - {name: Host, type: string, jsonPath: .spec.host, description: The name of the service or the outside host.}
         - {name: State, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason', description: 'Ready, Degraded, Untrusted or NotAccepted.'}
         - {name: Message, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Ready")].message', description: 'What the object does, or why it does not.'}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:
         openAPIV3Schema:
-          description: Makes a Service of the same name, whose calls go to a service of a foreign mesh with mTLS.
+          description: >-
+            Makes a Service of the same name, whose calls go to a service of a foreign mesh with mTLS. With the type External and a
+            ServiceExport, it makes this cluster's gateways an exit to outside hosts instead.
           type: object
           required: [spec]
           properties:
@@ -47,10 +49,16 @@ spec:
               type: object
               x-kubernetes-preserve-unknown-fields: true
               description: The service.
-              required: [mesh, host, ports, identities]
+              required: [host, ports]
+              x-kubernetes-validations:
+                - rule: >-
+                    has(self.type) && self.type == 'External' ? !has(self.mesh) && !has(self.identities)
+                    : has(self.mesh) && has(self.identities)
+                  message: the type Mesh needs mesh and identities, and the type External has neither
               properties:
+                type: {description: 'Mesh (the default) for a service of a foreign mesh, or External for an exit.', type: string, enum: [Mesh, External]}
                 mesh: {description: The name of the ForeignMesh., type: string, maxLength: 63}
-                host: {description: The service's DNS name or IP address in that mesh., type: string, maxLength: 253}
+                host: {description: The service's DNS name or IP address in that mesh. An exit has a DNS name or a wildcard., type: string, maxLength: 253}
                 ports:
                   description: The service's TCP ports.
                   type: array
@@ -64,6 +72,15 @@ spec:
                   minItems: 1
                   maxItems: 64
                   items: {type: string, maxLength: 2048}
+                tls:
+                  description: Only for an exit. The gateway originates TLS for plaintext callers, and verifies the host's name.
+                  type: object
+                  nullable: true
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    port: {description: The host's TLS port. The default is the port that the caller dialled., type: integer, minimum: 1, maximum: 65535}
+                    roots: {description: The trusted root certificates as PEM. The default is the public roots., type: string, maxLength: 65536}
+                    clientCertificate: {description: Presents the certificate that the chart value gateway.exitCertificates names., type: boolean}
             status:
               description: The object's status. The agent writes it.
               type: object
