@@ -365,6 +365,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         current: SharedConfig::new(),
         identity: identity_manager.identity.clone(),
         delegated_certs: (args.role == Role::Gateway).then(|| identity_manager.delegated_certs()),
+        exit_certificates: args.exit_certificates.clone(),
         connections: ConnectionLog::new(Arc::clone(&metrics)),
         metrics: Arc::clone(&metrics),
         drain,

@@ -14,6 +14,7 @@ use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use sealane_trust::tls::TlsIdentity;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The state that all connection handlers share.
@@ -25,6 +26,8 @@ pub(crate) struct ProxyContext {
     pub(crate) identity: TlsIdentity,
     /// In a gateway: the certificates with which it calls for pods without a proxy.
     pub(crate) delegated_certs: Option<Arc<DelegatedCertCache>>,
+    /// In a gateway: the directory with the client certificates of its exits.
+    pub(crate) exit_certificates: Option<PathBuf>,
     /// The connection log.
     pub(crate) connections: Arc<ConnectionLog>,
     /// The metrics.

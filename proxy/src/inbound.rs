@@ -6,6 +6,7 @@ mod app_dialer;
 mod audited_requests;
 pub(crate) mod capture;
 pub(crate) mod connect_retry;
+mod exit;
 pub(crate) mod handshake_authz;
 mod handshake_config;
 mod http;
@@ -21,11 +22,13 @@ use self::http::HttpHandler;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::peer::PeerCluster;
 use crate::balance::{CallerAuth, PreauthPermit, reprobe};
+use crate::config::exit::ExitConfig;
 use crate::config::snapshot::{Backend, InboundConfig};
 use crate::context::ProxyContext;
 use crate::identity::expiry_message;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
+use crate::io::relay::app_stream::AppStream;
 use crate::io::relay::{RelaySide, ReplayBuffer, relay};
 use crate::io::tcp_stream::{PeerStream, ServerStream};
 use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
@@ -42,6 +45,7 @@ use connect_retry::{
     AttemptsFailed, BackendAttemptError, BackendAttempts, BackendFallback, LoadGuard, StopReason,
     more_from_caller,
 };
+use exit::ExitConnection;
 use handshake_authz::HandshakeAuthorizer;
 use handshake_config::HandshakeConfig;
 use observe::ObservedStream;
@@ -230,7 +234,7 @@ pub(crate) async fn terminate(
         Box::pin(session::serve(context, permit, stream, (name, from, peer), first)).await;
     } else {
         let http = dialled.apply_policies(context, &connection);
-        dialled.relay_to_app(&mut stream, &peer, connection, http).await;
+        dialled.relay_to_app(context, &mut stream, &peer, connection, http).await;
     }
     None
 }
@@ -321,9 +325,16 @@ async fn dial_allowed_backend(
 /// A connection to an application.
 struct AppConnection {
     backend: Arc<Backend>,
-    application: TcpStream,
+    application: AppTarget,
     preauth_permit: PreauthPermit,
     _load: LoadGuard,
+}
+
+/// What an accepted connection is relayed to.
+enum AppTarget {
+    Connected(TcpStream),
+    /// An outside host, which is dialled only when the authorized caller has named it.
+    Exit(Arc<ExitConfig>),
 }
 
 /// An error connecting to an application.
@@ -396,7 +407,13 @@ async fn dial_one(
         backend.preauth.acquire(caller).await.ok_or(BackendAttemptError::Unauthenticated)?;
     let load = LoadGuard::acquire(backend);
     loop {
-        match dialer.connect_once(backend.application()).await {
+        let connected = match &backend.exit {
+            Some(exit) => Some(Ok(AppTarget::Exit(Arc::clone(exit)))),
+            None => {
+                dialer.connect_once(backend.application()).await.map(|made| made.map(AppTarget::Connected))
+            }
+        };
+        match connected {
             None => {}
             Some(Ok(application)) => {
                 preauth_permit.connected();
@@ -466,13 +483,21 @@ impl AppConnection {
     /// Relays between the caller and the application: requests with an HTTP handler, and otherwise bytes.
     async fn relay_to_app(
         self,
+        context: &ProxyContext,
         stream: &mut impl PeerStream,
         peer: &PeerCluster,
         connection: ConnectionGuard,
         http: Option<Box<HttpHandler>>,
     ) {
-        let AppConnection { backend, mut application, preauth_permit, _load } = self;
+        let AppConnection { backend, application, preauth_permit, _load } = self;
         preauth_permit.mark_harmless();
+        let mut application = match application {
+            AppTarget::Connected(application) => application,
+            AppTarget::Exit(exit) => {
+                let serving = ExitConnection { context, exit: &exit, backend: &backend, peer };
+                return Box::pin(serving.serve(stream, connection)).await;
+            }
+        };
         if let Some(revocation) = connection.revoked().reason() {
             return end_revoked(&application, stream, connection, revocation);
         }
@@ -488,7 +513,7 @@ impl AppConnection {
 }
 
 async fn relay_and_record(
-    application: &mut TcpStream,
+    application: &mut impl AppStream,
     stream: &mut impl PeerStream,
     peer: &PeerCluster,
     connection: ConnectionGuard,
@@ -497,7 +522,7 @@ async fn relay_and_record(
     let relaying = relay(application, stream, connection.traffic(), &mut opening, || ());
     let relayed = match until(relaying, connection.wait_revoked(&peer.removed)).await {
         Ok(relayed) => relayed,
-        Err(revocation) => return end_revoked(application, stream, connection, revocation),
+        Err(revocation) => return end_revoked(application.socket(), stream, connection, revocation),
     };
     match relayed {
         Ok(()) => connection.end(ConnectionResult::Closed, ""),
@@ -505,7 +530,7 @@ async fn relay_and_record(
             // Reset the other side, so that it does not mistake a truncated stream for a complete one.
             match broken.side {
                 RelaySide::Plain => stream.abort(),
-                RelaySide::Tls => reset_on_drop(application),
+                RelaySide::Tls => reset_on_drop(application.socket()),
             }
             let why = broken.to_string();
             // Report a failure only if the application's side broke. A caller that disconnects is not a failure.

@@ -17,6 +17,7 @@ pub(crate) mod capture;
 mod connect;
 pub(crate) mod connection_route;
 pub(crate) mod endpoint_watch;
+pub(crate) mod exit;
 mod failure;
 pub(crate) mod http;
 pub(crate) mod inspection;

@@ -7,6 +7,7 @@
 //! The decisions are pure functions: session and slot selection, refusals, rapid reset detection, frame scanning,
 //! migration states and the memory budget.
 
+pub(crate) mod exit_connect;
 pub(crate) mod flow_control;
 pub(crate) mod frames;
 pub(crate) mod max_age;

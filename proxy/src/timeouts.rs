@@ -33,6 +33,11 @@ pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// responds.
 pub(crate) const SILENT_CANDIDATE_TIMEOUT: Duration = HANDSHAKE_TIMEOUT;
 
+/// How long an exit may take to resolve an outside host, connect, and originate TLS. The caller then tries the next exit.
+pub(crate) const EXIT_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a caller waits for an exit's response.
+pub(crate) const EXIT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// How long a connect continues after the client has reset. Data sent before a quick reset is still delivered, as it would
 /// be without a proxy.
 pub(crate) const CLIENT_RESET_DELAY: Duration = Duration::from_secs(1);
@@ -59,5 +64,6 @@ const _: () = {
     assert!(is_ascending(&[MIN_STALL_TIMEOUT, FALLBACK_TIMEOUT, STREAM_TIMEOUT]));
     assert!(is_ascending(&[APP_CONNECT_TIMEOUT, SIDECAR_TIMEOUT, CANDIDATE_TIMEOUT, CALL_TIMEOUT]));
     assert!(is_ascending(&[FALLBACK_TIMEOUT.saturating_add(SIDECAR_TIMEOUT), CANDIDATE_TIMEOUT]));
+    assert!(is_ascending(&[EXIT_CONNECT_TIMEOUT, STREAM_TIMEOUT, EXIT_RESPONSE_TIMEOUT, CALL_TIMEOUT]));
     assert!(is_ascending(&[DNS_TIMEOUT, CANDIDATE_TIMEOUT]));
 };

@@ -4,6 +4,7 @@ pub(crate) mod backend;
 pub(crate) mod client;
 pub(crate) mod client_hello;
 pub(crate) mod expected_peer;
+pub(crate) mod origination;
 pub(crate) mod public;
 pub(crate) mod read_hello;
 pub(crate) mod server;

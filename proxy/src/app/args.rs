@@ -77,6 +77,10 @@ pub struct Args {
     /// while the agent is down. Use a file system in memory. These keys are never saved in --dir.
     #[arg(long, value_name = "DIR")]
     pub(crate) key_dir: Option<PathBuf>,
+    /// The directory with the client certificates that a gateway presents to outside hosts: NAMESPACE/NAME/tls.crt and tls.key for
+    /// each ForeignService with `tls.clientCertificate`.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) exit_certificates: Option<PathBuf>,
     /// The address at which other proxies reach --inbound, if it differs.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) advertise: Option<SocketAddr>,
@@ -289,6 +293,12 @@ impl Args {
             ("--gateway", self.gateway.is_some(), &[Ingress], INGRESS_ONLY),
             ("--listen-address", self.listen_address.is_some(), &[Ingress], INGRESS_ONLY),
             ("--health-listen", self.health_listen.is_some(), &[Ingress], INGRESS_ONLY),
+            (
+                "--exit-certificates",
+                self.exit_certificates.is_some(),
+                &[Gateway],
+                "only a gateway is an exit",
+            ),
             ("--key-dir", self.key_dir.is_some(), &[Ingress], INGRESS_ONLY),
         ];
         let &(flag, _, _, why) =

@@ -535,7 +535,8 @@ impl SnapshotBuilder {
         target: &TargetItem,
         access: Arc<PodAccess>,
     ) -> Arc<Backend> {
-        let TargetItem { endpoint, address, app_port, inbound_port, ready, rate_limit, .. } = target.clone();
+        let TargetItem { endpoint, address, app_port, inbound_port, ready, rate_limit, exit, .. } =
+            target.clone();
         let dialled = SocketAddr::new(address, inbound_port.unwrap_or(app_port));
         let health = match own {
             Some(own) => self.health(dialled.to_string(), own, service, port),
@@ -555,6 +556,7 @@ impl SnapshotBuilder {
             inbound_port,
             ready,
             access,
+            exit,
             rate_limit,
             load,
             health,

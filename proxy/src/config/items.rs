@@ -7,6 +7,7 @@ pub(crate) mod local;
 
 use crate::authz::mtls::MtlsMode;
 use crate::authz::rate_limit::RateLimit;
+use crate::config::exit::ExitConfig;
 use crate::config::snapshot::GatewayPortTarget;
 use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
 use crate::tls::server::MultiplexMode;
@@ -106,6 +107,8 @@ pub(crate) struct TargetItem {
     pub(crate) pod: Option<Arc<str>>,
     /// The access policies that apply to the endpoint.
     pub(crate) access: AccessTable,
+    /// Set if the endpoint stands for the outside hosts of an exit.
+    pub(crate) exit: Option<Arc<ExitConfig>>,
     /// The rate limit of the endpoint's port.
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
 }
@@ -366,6 +369,9 @@ fn workload(message: wire::Workload) -> Result<SourceWorkload, InvalidMessage> {
 fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
     let service: ServiceKey = field::required(message.service, "service")?;
     let access = access::table(message.access)?;
+    let is_http2 = message.ports.iter().any(|port| port.http2);
+    let exit =
+        message.exit.map(|exit| ExitConfig::from_wire(exit, &service, is_http2)).transpose()?.map(Arc::new);
     let (mut ports, mut http2_ports) = (BTreeMap::new(), BTreeSet::new());
     for port in message.ports {
         let number = field::port(port.port, "ports.port")?;
@@ -374,7 +380,7 @@ fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMes
         let targets = port
             .targets
             .into_iter()
-            .map(|t| target(t, &access, limit.clone()))
+            .map(|t| target(t, &access, limit.clone(), exit.clone()))
             .collect::<Result<Vec<_>, _>>()?;
         if ports.insert(number, targets).is_some() {
             return Err(InvalidMessage::new("ports", format!("lists port {number} twice")));
@@ -399,6 +405,7 @@ fn target(
     message: wire::InboundTarget,
     policies: &AccessTable,
     rate_limit: Option<Arc<RateLimit>>,
+    exit: Option<Arc<ExitConfig>>,
 ) -> Result<TargetItem, InvalidMessage> {
     Ok(TargetItem {
         access: access::select(policies, &message.access)?,
@@ -407,7 +414,9 @@ fn target(
         address: field::address(&message.address, "targets.address")?,
         app_port: field::port(message.app_port, "targets.app_port")?,
         inbound_port: field::optional_port(message.inbound_port, "targets.inbound_port")?,
-        ready: message.ready,
+        // An exit is sent as not ready, for the gateways that do not know exits.
+        ready: message.ready || exit.is_some(),
+        exit,
         rate_limit,
     })
 }

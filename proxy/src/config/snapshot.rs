@@ -19,6 +19,7 @@ use crate::balance::client_affinity::ClientAffinity;
 use crate::balance::picker::CandidateState;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::{AppProtocol, RequestProtocol};
+use crate::config::exit::ExitConfig;
 use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
@@ -426,6 +427,8 @@ pub(crate) struct Backend {
     pub(crate) ready: bool,
     /// The access policies that apply to the backend.
     pub(crate) access: Arc<PodAccess>,
+    /// Set if the endpoint stands for the outside hosts of an exit.
+    pub(crate) exit: Option<Arc<ExitConfig>>,
     /// The rate limit of the backend's port.
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
     /// The number of open connections from this proxy.

@@ -164,6 +164,7 @@ mod tests {
             inbound_port: None,
             ready,
             access: Default::default(),
+            exit: None,
             rate_limit: None,
             load: Arc::default(),
             health: Arc::default(),

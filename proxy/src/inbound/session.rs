@@ -186,7 +186,7 @@ async fn drive(
                     (is_used, is_busy) = (true, true);
                     let stream = NewStream { request, respond, first: first.take(), is_late, stream_permit };
                     let begin = Box::pin(stream.begin(Arc::clone(context), Arc::clone(session), permit.limiter()));
-                    context.drain.serve(run_stream(begin, Arc::clone(&session.origin.peer)));
+                    context.drain.serve(run_stream(Arc::clone(context), begin, Arc::clone(&session.origin.peer)));
                 }
                 Some(Err(error)) => {
                     tracing::debug!(from = %session.origin.from, %error, "an inbound session from another proxy failed");
@@ -403,11 +403,15 @@ struct AcceptedStream {
 
 /// Runs a stream: authorize, dial, relay. The setup future is boxed, so that an idle stream stays small.
 async fn run_stream(
+    context: Arc<ProxyContext>,
     begin: Pin<Box<impl Future<Output = Option<Box<AcceptedStream>>>>>,
     peer: Arc<PeerCluster>,
 ) {
     let Some(mut accepted) = begin.await else { return };
-    accepted.dialled.relay_to_app(&mut accepted.stream, &peer, accepted.connection, accepted.http).await;
+    accepted
+        .dialled
+        .relay_to_app(&context, &mut accepted.stream, &peer, accepted.connection, accepted.http)
+        .await;
 }
 
 impl NewStream {

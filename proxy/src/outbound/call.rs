@@ -5,6 +5,7 @@ use super::test_observer::TestCallObserver;
 use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
+use crate::session::exit_connect::ExitTarget;
 use crate::session::migration::MigrationRequest;
 use crate::session::pool::PoolKey;
 use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
@@ -36,6 +37,8 @@ pub(crate) struct OutboundCall<'a> {
     pub(crate) test: Option<&'a TestCallObserver>,
     /// The TLS that an ingress adds to an opaque connection.
     pub(crate) backend_tls: Option<&'a tls::backend::BackendTlsClient>,
+    /// The outside host, if the candidates are exits.
+    pub(crate) exit: Option<&'a ExitTarget>,
 }
 
 /// How a connection with affinity picks its candidate.

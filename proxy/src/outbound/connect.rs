@@ -118,12 +118,20 @@ impl<'a> ConnectAttempts<'a> {
         context: &ProxyContext,
         connection: &ConnectionGuard,
     ) -> Option<(OpenedUpstream, &'a UpstreamChoice, &'a DialConfig)> {
-        let preferred = self.take_preferred();
-        let (candidate, prepared) = self.prepare(context, connection, preferred).await?;
-        let (opened, DialCandidate { choice, dial, .. }) = match prepared {
-            PreparedAttempt::Ready(opened) => (opened, candidate),
-            // Box the future, so that an open connection does not keep the memory for its connect attempts.
-            prepared => Box::pin(self.race(context, connection, candidate, prepared)).await?,
+        let (opened, DialCandidate { choice, dial, .. }) = loop {
+            let preferred = self.take_preferred();
+            let (candidate, prepared) = self.prepare(context, connection, preferred).await?;
+            let (opened, candidate) = match prepared {
+                PreparedAttempt::Ready(opened) => (opened, candidate),
+                // Box the future, so that an open connection does not keep the memory for its connect attempts.
+                prepared => Box::pin(self.race(context, connection, candidate, prepared)).await?,
+            };
+            let Some(target) = self.call.exit else { break (opened, candidate) };
+            if let Some(opened) =
+                Box::pin(self.connect_through_exit(context, candidate.choice, opened, target)).await
+            {
+                break (opened, candidate);
+            }
         };
         record_upstream(connection, choice, self.call.identity(context), &opened.reached);
         if let UpstreamRoute::ClusterIp(address) = choice.via {
@@ -432,7 +440,7 @@ impl<'a> ConnectAttempts<'a> {
     }
 
     /// Records a failed candidate without ejecting it.
-    fn record_failure(&mut self, choice: &UpstreamChoice, why: &str, failure: ConnectFailure) {
+    pub(super) fn record_failure(&mut self, choice: &UpstreamChoice, why: &str, failure: ConnectFailure) {
         append_reason(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
         self.failures.push(failure.in_cluster(&choice.cluster));
     }

@@ -42,7 +42,14 @@ impl ConnectionRoute {
     /// The call under the proxy's own identity.
     pub(crate) fn call(&self) -> OutboundCall<'_> {
         let client = self.affinity_hash.map(|hash| CallAffinity::at_port(&self.port, hash));
-        OutboundCall { choices: &self.port.choices, client, delegated: None, test: None, backend_tls: None }
+        OutboundCall {
+            choices: &self.port.choices,
+            client,
+            delegated: None,
+            test: None,
+            backend_tls: None,
+            exit: None,
+        }
     }
 }
 

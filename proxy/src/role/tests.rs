@@ -60,6 +60,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         current: SharedConfig::new(),
         identity,
         delegated_certs: None,
+        exit_certificates: None,
         connections: ConnectionLog::new(Arc::clone(&metrics)),
         metrics,
         drain,
@@ -295,6 +296,7 @@ pub(crate) fn target(endpoint: &str, inbound: Option<SocketAddr>, app: SocketAdd
         pod: None,
         access: Default::default(),
         rate_limit: None,
+        exit: None,
     }
 }
 

@@ -73,10 +73,18 @@ impl BackendTlsClient {
         &self,
         protocol: BackendProtocol,
     ) -> Result<(Arc<ClientConfig>, ServerName<'static>), BackendTlsError> {
-        let config = self.configs[protocol as usize].get_or_init(|| self.build(protocol)).await.clone()?;
+        let config = self.config(protocol).await?;
         let name =
             ServerName::try_from(self.policy.hostname.clone()).or(Err(BackendTlsError::InvalidHostname))?;
         Ok((config, name))
+    }
+
+    /// The configuration for a new connection to any server name.
+    pub(crate) async fn config(
+        &self,
+        protocol: BackendProtocol,
+    ) -> Result<Arc<ClientConfig>, BackendTlsError> {
+        self.configs[protocol as usize].get_or_init(|| self.build(protocol)).await.clone()
     }
 
     async fn build(&self, protocol: BackendProtocol) -> Result<Arc<ClientConfig>, BackendTlsError> {

@@ -75,6 +75,7 @@ impl SnapshotBuilder {
                     pod: None,
                     access,
                     rate_limit,
+                    exit: None,
                 };
                 Some(self.backend(
                     cluster.as_ref(),

@@ -71,6 +71,7 @@ impl MeshConfig {
                 inbound_port: None,
                 ready: true,
                 access: self.access.clone(),
+                exit: None,
                 rate_limit: None,
                 load: Arc::default(),
                 health: Arc::default(),

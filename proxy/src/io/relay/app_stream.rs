@@ -1,6 +1,6 @@
-//! The side of a relay that faces an application: a socket, or the TLS stream of a client of an ingress.
+//! The side of a relay that faces an application: a socket, or the TLS stream of an ingress's client or of an exit's host.
 
-use crate::io::tcp_stream::{FilledBuffer, PooledBuffer, ServerStream, poll_read_pooled};
+use crate::io::tcp_stream::{ClientStream, FilledBuffer, PooledBuffer, ServerStream, poll_read_pooled};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -51,11 +51,35 @@ impl AppStream for ServerStream {
         max_len: usize,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Option<FilledBuffer>>> {
-        let chunk = ready!(Pin::new(&mut *self).poll_fill_buf(cx))?;
-        let mut buffer = PooledBuffer::take();
-        let n = chunk.len().min(max_len).min(buffer.len());
-        buffer[..n].copy_from_slice(&chunk[..n]);
-        Pin::new(self).consume(n);
-        Poll::Ready(Ok((n > 0).then(|| FilledBuffer::new(buffer, n))))
+        poll_read_decrypted(self, max_len, cx)
     }
+}
+
+impl AppStream for ClientStream {
+    const ENDS_WITH_SOCKET: bool = false;
+
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0.socket()
+    }
+
+    fn poll_read_chunk(
+        &mut self,
+        max_len: usize,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<Option<FilledBuffer>>> {
+        poll_read_decrypted(self, max_len, cx)
+    }
+}
+
+fn poll_read_decrypted(
+    stream: &mut (impl AsyncBufRead + Unpin),
+    max_len: usize,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<Option<FilledBuffer>>> {
+    let chunk = ready!(Pin::new(&mut *stream).poll_fill_buf(cx))?;
+    let mut buffer = PooledBuffer::take();
+    let n = chunk.len().min(max_len).min(buffer.len());
+    buffer[..n].copy_from_slice(&chunk[..n]);
+    Pin::new(stream).consume(n);
+    Poll::Ready(Ok((n > 0).then(|| FilledBuffer::new(buffer, n))))
 }

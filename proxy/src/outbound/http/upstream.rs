@@ -159,8 +159,14 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
     let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
     let target = &port.balancer().targets[target];
     let client = affinity_hash.map(CallAffinity::by_hash);
-    let call =
-        OutboundCall { choices: &port.choices, client, delegated, test: test.as_deref(), backend_tls: None };
+    let call = OutboundCall {
+        choices: &port.choices,
+        client,
+        delegated,
+        test: test.as_deref(),
+        backend_tls: None,
+        exit: None,
+    };
     let mut attempts = ConnectAttempts::new(&call);
     attempts.preferred = Some((target.choice, target.slot));
     let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
@@ -180,7 +186,8 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
     let supervisor: BoxFuture<'static, _> = Box::pin(async move {
         let (context, choice, connection) = shared;
         let Ok(dial) = &choice.dial else { return std::future::pending().await };
-        let call = OutboundCall { choices: &[], client: None, delegated, test: None, backend_tls: None };
+        let call =
+            OutboundCall { choices: &[], client: None, delegated, test: None, backend_tls: None, exit: None };
         call.supervise(&context, dial, &connection, migration).await
     });
     Ok(Box::new(HttpUpstream {

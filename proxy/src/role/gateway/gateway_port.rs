@@ -270,6 +270,7 @@ async fn forward(
     };
     let call = OutboundCall {
         backend_tls: None,
+        exit: None,
         choices: &route.port.choices,
         client: route.affinity_hash.map(CallAffinity::by_hash),
         delegated: Some(caller),
