@@ -2,12 +2,14 @@
 //!
 //! It extends [`sealane_lab`], the harness of the first tier, and keeps its invariants.
 
+pub mod blocking_http;
 pub mod charts;
 pub mod clusters;
 pub mod control_plane;
 pub mod kubernetes;
 pub mod namespace;
 pub mod oci;
+pub mod outside;
 pub mod previous_release;
 pub mod terraform;
 pub mod third_party;

@@ -34,7 +34,8 @@ async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topolog
         Environment::running(EnvironmentDir::at(folder.as_ref())?)?
     } else {
         let values = tempfile::NamedTempFile::new()?;
-        let settings = json!({"agent": {"lingerSeconds": 0}, "injection": fail_closed_injection(),
+        let settings = json!({"agent": {"lingerSeconds": 0, "allowExternalHosts": ["*.outside.test"]},
+            "injection": fail_closed_injection(),
             "nodeProxy": {"enabled": true}, "ingress": {"namespaces": ["shop"]}});
         std::fs::write(&values, settings.to_string())?;
         let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];

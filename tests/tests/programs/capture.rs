@@ -1,9 +1,12 @@
 //! Tests transparent capture with the real proxy and the kernel's redirect, in a user and network namespace.
 
+mod egress;
+
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{
     LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, http, inspect, wait,
 };
+use sealane_tests::outside::{IPV6_ADDRESS, LOCAL_ROUTE};
 use sealane_tests::{WAIT_TIMEOUT, beside_others, in_lab, namespace};
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,7 +20,9 @@ const ELSEWHERE: [&str; 2] = ["10.77.0.2", "fd77::2"];
 /// Runs the ignored test `inside_the_namespace` as root in its own user and network namespaces.
 #[test]
 fn captured_connections_are_proxied_passed_through_or_refused() {
-    let commands = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
+    let add = |address: &str| format!("address add {address} dev lo");
+    let commands =
+        [add(ELSEWHERE[0]), add(ELSEWHERE[1]), add(&IPV6_ADDRESS.to_string()), LOCAL_ROUTE.to_owned()];
     let commands = commands.each_ref().map(String::as_str);
     beside_others(async || {
         namespace::run("exclusions_come_before_captures", "capture::inside_the_namespace", &commands);
@@ -104,7 +109,7 @@ async fn plain(address: &str) -> Result<SocketAddr> {
 #[ignore = "only inside the namespace that the test above makes"]
 fn inside_the_namespace() {
     in_lab(async |lab| {
-        let (_federation, mut east, west) = sites(lab).await?;
+        let (federation, mut east, west) = sites(lab).await?;
         let import = import_of(&east).await?;
         let elsewhere = [plain(ELSEWHERE[0]).await?, plain(ELSEWHERE[1]).await?];
         // Also redirect the proxy's own destinations: its agent and the other cluster's gateway.
@@ -148,6 +153,7 @@ fn inside_the_namespace() {
         let config = inspect::config(admin).await?;
         ensure!(config.agent_connected, "its agent is lost");
         ensure!(recorded(admin, "passthrough", 0).await?.len() == passed.len(), "something went round");
+        egress::observe_and_enforce(lab, &federation, &mut east).await?;
         restart_alone(&mut east).await?;
         passed_on(elsewhere[0]).await.context("after a restart without an agent")
     });

@@ -1,6 +1,8 @@
 //! Follows the guides about routes on two clusters in separate networks. `west` exports `cart`, and `east` calls it. `east`
 //! does not have Gateway API's CRDs. Every check runs for callers in each role that it applies to.
 
+#[path = "guides/egress.rs"]
+mod egress;
 #[path = "guides/flagger.rs"]
 mod flagger;
 #[path = "guides/gateway.rs"]

@@ -2,14 +2,14 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_demo::echo_app::Greeting;
+use sealane_tests::blocking_http;
 use sealane_tests::clusters::PodNetwork;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::BufReader;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between requests while no sample is taken.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(25);
 /// The largest difference between a measured and an expected share, in percentage points.
@@ -20,9 +20,7 @@ pub(super) struct HttpConnection(BufReader<TcpStream>);
 
 impl HttpConnection {
     pub(super) fn open(network: &PodNetwork, address: SocketAddr) -> Result<Self> {
-        let stream = network.within(|| Ok(TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?))?;
-        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        Ok(HttpConnection(BufReader::new(stream)))
+        Ok(HttpConnection(BufReader::new(network.within(|| blocking_http::connect(address))?)))
     }
 
     /// Sends a request with extra header lines, and returns the name of the application that responds.
@@ -34,18 +32,7 @@ impl HttpConnection {
 
     /// Sends a request, and returns the status and the body of the response.
     pub(super) fn request(&mut self, path: &str, headers: &str) -> Result<(u16, String)> {
-        self.0
-            .get_mut()
-            .write_all(format!("GET {path} HTTP/1.1\r\nhost: shop\r\n{headers}\r\n").as_bytes())?;
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            ensure!(self.0.read_line(&mut head)? > 0, "the connection was closed");
-        }
-        let head = head.to_lowercase();
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-        let mut body = vec![0; length.with_context(|| head.clone())?.parse()?];
-        self.0.read_exact(&mut body)?;
-        Ok((head.split(' ').nth(1).context("no status")?.parse()?, String::from_utf8(body)?))
+        blocking_http::get(&mut self.0, "shop", path, headers)
     }
 }
 

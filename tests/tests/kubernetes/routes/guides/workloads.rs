@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 const NGINX_IMAGE: &str = "docker.io/nginxinc/nginx-unprivileged:stable";
 
 /// A pod of the sample application, which responds with `CLUSTER/APP`.
-fn server(cluster: &str, app: &str, name: &str, mesh: &str) -> Value {
+pub(super) fn server(cluster: &str, app: &str, name: &str, mesh: &str) -> Value {
     let container = json!({"name": "app", "image": default_name(), "imagePullPolicy": "Never",
         "args": ["app", "--listen=0.0.0.0:8080", format!("--name={cluster}/{app}")]});
     pod(name, &json!({"app": app, MESH_LABEL: mesh}), &container)
 }
 
 /// An idle pod. The test sends requests from its network namespace.
-fn caller(name: &str, mesh: &str) -> Value {
+pub(super) fn caller(name: &str, mesh: &str) -> Value {
     let container = json!({"name": "idle", "image": PAUSE_IMAGE, "imagePullPolicy": "Never"});
     pod(name, &json!({"app": name, MESH_LABEL: mesh}), &container)
 }
@@ -80,7 +80,7 @@ pub(super) async fn deploy_for_flagger(environment: &Environment) -> Result<()> 
     .map(drop)
 }
 
-async fn deploy_in(
+pub(super) async fn deploy_in(
     environment: &Environment,
     cluster: &str,
     policy: Option<Value>,
