@@ -6,6 +6,8 @@ pub mod error_prefix;
 pub mod findings;
 pub mod foreign;
 pub mod invariants;
+pub mod observed;
+pub mod outside;
 pub mod requests;
 pub mod route_coverage;
 pub mod summary;

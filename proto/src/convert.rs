@@ -12,6 +12,7 @@ mod endpoint;
 pub mod field;
 mod findings;
 mod foreign;
+mod observed;
 mod record;
 mod reply;
 mod requests;

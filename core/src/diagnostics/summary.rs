@@ -10,6 +10,7 @@ pub use metrics::ConnectionMetrics;
 use super::dependencies::ConnectionDependency;
 use super::findings::ConfigFinding;
 use super::foreign::ForeignReport;
+use super::outside::OutsideTraffic;
 use super::requests::RequestSummary;
 use super::route_coverage::RouteCoverage;
 use crate::name::{ClusterName, ServiceKey};
@@ -90,6 +91,8 @@ pub struct ClusterHealthSummary {
     pub recent_requests: Option<RequestSummary>,
     /// Which of the cluster's services connect to which others without HTTP.
     pub connection_dependencies: Vec<ConnectionDependency>,
+    /// The connections of the last minute that left the cluster. `None` if the agent is too old for EgressPolicies.
+    pub outside: Option<OutsideTraffic>,
     /// The agent's own lasting errors.
     pub agent_errors: Vec<String>,
     /// The objects that concern foreign meshes.

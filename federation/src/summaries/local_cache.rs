@@ -3,6 +3,7 @@
 //! Invariant: summaries use bounded memory, whatever the number of agents and the size of their summaries.
 
 use super::merge::ReplicaSummary;
+use sealane_core::diagnostics::outside::{OutsideEdge, OutsideTraffic};
 use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, InvalidObjectReport, ProxySummary, SidecarFault, TrafficStats,
@@ -63,6 +64,7 @@ impl SummaryStore {
         self.remove(key);
         let request_weight = estimate_request_bytes(&summary.requests)
             + summary.recent_requests.as_ref().map_or(0, estimate_request_bytes)
+            + summary.outside.as_ref().map_or(0, estimate_outside_bytes)
             + size_of_val(&summary.connection_dependencies[..])
             + summary.connection_dependencies.len() * 2 * NAME_OVERHEAD_BYTES;
         let weight = estimate_bytes(&summary) + request_weight;
@@ -133,6 +135,7 @@ impl SummaryStore {
         let Some(stored) = largest.filter(|stored| stored.request_weight > 0) else { return false };
         let summary = Arc::make_mut(&mut stored.summary);
         (summary.recent_requests, summary.connection_dependencies) = (None, Vec::new());
+        summary.outside.iter_mut().for_each(|outside| outside.truncate(0));
         let requests = &mut summary.requests;
         let counts = requests.edges.iter().map(|(_, counts)| counts.requests);
         let omitted = counts.fold(requests.omitted, u64::saturating_add);
@@ -227,6 +230,13 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
         + summary.undeclared_http.len() * NAME_OVERHEAD_BYTES
         + summary.route_coverage.as_ref().map_or(0, |all| all.len() * 2 * NAME_OVERHEAD_BYTES)
         + size_of_val(summary.pod_ranges.as_slice())
+}
+
+fn estimate_outside_bytes(outside: &OutsideTraffic) -> usize {
+    let bytes = |edge: &OutsideEdge| {
+        2 * (size_of_val(edge) + NAME_OVERHEAD_BYTES) + edge.workload.len() + edge.denied_by.len()
+    };
+    outside.edges.keys().map(bytes).sum()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
+use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::requests::{RECENT_WINDOW_MS, RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
@@ -54,6 +55,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     let coverage = pieces.iter().flat_map(|piece| piece.summary.route_coverage.iter().flatten());
     let coverage: BTreeSet<_> = coverage.collect();
     let supports_routes = pieces.iter().all(|piece| piece.summary.route_coverage.is_some());
+    let outside: Option<Vec<_>> = pieces.iter().map(|piece| piece.summary.outside.as_ref()).collect();
     let summary = ClusterHealthSummary {
         config_findings: findings(&pieces),
         more_config_findings: pieces
@@ -64,6 +66,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         route_coverage: supports_routes.then(|| coverage.into_iter().cloned().collect()),
         requests: requests(&pieces),
         recent_requests: recent_requests(&pieces),
+        outside: outside.map(OutsideTraffic::sum),
         connection_dependencies: pieces
             .iter()
             .flat_map(|piece| piece.summary.connection_dependencies.clone())

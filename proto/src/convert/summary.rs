@@ -84,6 +84,7 @@ impl Wire for ClusterHealthSummary {
             requests: to_optional(&self.requests),
             recent_requests: self.recent_requests.as_ref().map(Wire::to_wire),
             connection_dependencies: to_list(&self.connection_dependencies),
+            outside: self.outside.as_ref().map(Wire::to_wire),
             agent_errors: self.agent_errors.clone(),
             foreign: to_list(&self.foreign),
             route_coverage: self
@@ -96,6 +97,7 @@ impl Wire for ClusterHealthSummary {
     fn from_wire(mut m: wire::Summary) -> Result<Self, InvalidMessage> {
         let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
         let recent_requests = optional(m.recent_requests.take(), "recent_requests")?;
+        let outside = optional(m.outside.take(), "outside")?;
         let dependencies = std::mem::take(&mut m.connection_dependencies);
         check_max_len(&dependencies, MAX_CONNECTION_DEPENDENCIES, "connection_dependencies")?;
         check_encoded_size(&m, MAX_SUMMARY_BYTES)?;
@@ -135,6 +137,7 @@ impl Wire for ClusterHealthSummary {
             foreign: list(m.foreign, "foreign")?,
             requests,
             recent_requests,
+            outside,
             connection_dependencies: list(dependencies, "connection_dependencies")?,
             agent_errors: m
                 .agent_errors

@@ -8,6 +8,10 @@ use proptest::sample::select;
 use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
+use sealane_core::diagnostics::outside::{
+    EgressVerdict, OutsideCounts, OutsideDestination, OutsideEdge, OutsideHost, OutsideProtocol,
+    OutsideTraffic,
+};
 use sealane_core::diagnostics::requests::{
     EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, ReportedDenial, RequestCounts,
     RequestEdge, RequestOutcome, RequestSummary, ResponseStatus,
@@ -306,6 +310,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
             )| ClusterHealthSummary {
                 recent_requests: (more_proxies % 2 == 0).then(|| requests.clone()),
                 connection_dependencies: dependencies_of(&requests),
+                outside: (more_proxies % 3 != 0).then(|| outside_of(&requests)),
                 requests,
                 agent_errors,
                 foreign,
@@ -352,4 +357,23 @@ pub fn proxy_stats_report() -> impl Strategy<Value = ProxyStatsReport> {
             refusal,
         },
     )
+}
+
+fn outside_of(requests: &RequestSummary) -> OutsideTraffic {
+    let edges = requests.edges.iter().map(|(edge, counts)| {
+        let host = match edge.is_encrypted {
+            true => OutsideHost::Name("api.example".into()),
+            false => OutsideHost::Address([0x2001_u16, 0xdb8, 0, 0, 0, 0, 0, 1].into()),
+        };
+        let edge = OutsideEdge {
+            workload: edge.workload.clone(),
+            caller_service: edge.caller_service.clone(),
+            destination: OutsideDestination { host, port: 443, protocol: OutsideProtocol::Tcp },
+            verdict: EgressVerdict::Audited,
+            denied_by: edge.route.clone(),
+            via: Some(edge.backend.clone()),
+        };
+        (edge, OutsideCounts { connections: counts.requests, failures: 1, sent: 2, received: 3 })
+    });
+    OutsideTraffic { edges: edges.collect(), omitted: requests.omitted, policies: 4 }
 }

@@ -1,0 +1,89 @@
+//! Who calls whom. Proxies report it, and agents keep it to suggest and preview policies. It has no counts, methods or paths.
+
+use super::outside::{OutsideDestination, OutsideTraffic};
+use crate::identity::SpiffeId;
+use crate::name::{ClusterName, Namespace, ServiceAccount, ServiceKey};
+use crate::time::Millis;
+use std::net::IpAddr;
+
+/// The maximum number of calls in one [`CallReport`].
+pub const MAX_REPORTED_CALLS: usize = 1_024;
+
+/// The client of an inbound connection.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ObservedCaller {
+    /// A caller with a verified certificate.
+    Mtls {
+        /// The identity in the certificate.
+        identity: SpiffeId,
+        /// Its cluster; `None` for a foreign mesh.
+        cluster: Option<ClusterName>,
+    },
+    /// A plaintext caller at the address of a pod of this cluster.
+    PlaintextPod {
+        /// The pod's namespace.
+        namespace: Namespace,
+        /// The pod's ServiceAccount.
+        account: ServiceAccount,
+    },
+    /// Any other plaintext caller, such as a node or a load balancer.
+    Plaintext,
+}
+
+/// A kind of connection that a workload has accepted or made. Refused connections are not observed calls.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ObservedCall {
+    /// The workload was called.
+    Inbound {
+        /// The service, if the connection led through one.
+        service: Option<ServiceKey>,
+        /// The pod's port.
+        port: u16,
+        /// The client.
+        caller: ObservedCaller,
+    },
+    /// The workload called an import, so any exporter may get such calls after a failover.
+    Import {
+        /// The identity that it presents. It is a delegated one if a gateway calls for the workload.
+        identity: SpiffeId,
+        /// The import.
+        service: ServiceKey,
+        /// The import's port.
+        port: u16,
+    },
+    /// The workload called a destination outside the cluster.
+    Outside(OutsideDestination),
+}
+
+/// A call, and when it was seen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CallRecord {
+    /// The call.
+    pub call: ObservedCall,
+    /// The last dialled address of an outside destination. In a [`CallReport`], an inbound call has one too, which the agent
+    /// resolves to a pod: the caller's for plaintext, and the application's for mTLS.
+    pub address: Option<IpAddr>,
+    /// When it was first seen. The agent sets both times.
+    pub first_seen: Millis,
+    /// When it was last seen. An open connection is seen every minute.
+    pub last_seen: Millis,
+}
+
+impl CallRecord {
+    /// A call that was seen once.
+    #[must_use]
+    pub fn new(call: ObservedCall, address: Option<IpAddr>, now: Millis) -> Self {
+        CallRecord { call, address, first_seen: now, last_seen: now }
+    }
+}
+
+/// What a proxy has observed since its last report.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CallReport {
+    /// The calls. A proxy repeats each about once a minute.
+    pub calls: Vec<CallRecord>,
+    /// Whether the proxy has dropped calls at its limit.
+    pub has_overflowed: bool,
+    /// The counts of outside connections.
+    pub outside: OutsideTraffic,
+}
