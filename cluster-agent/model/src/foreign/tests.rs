@@ -1,8 +1,10 @@
 //! Tests the refusals of ForeignMeshes and ForeignServices, and how a bundle is followed.
 
+mod exits;
+
 use super::trust::{self, BundleRecord, FetchFailure};
 use super::*;
-use crate::index::foreign::{BundleEndpoint, ForeignServiceSpec};
+use crate::index::foreign::BundleEndpoint;
 use crate::index::{ClusterIndex, IndexChange, IndexedObject};
 use crate::proxy_config::testing::{catalog, held, import, name, own, peer, shard};
 use crate::proxy_config::{ProxyConfigChanges, ProxyConfigInputs, SharedProxyConfig};
