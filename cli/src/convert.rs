@@ -17,10 +17,11 @@ Examples:
   sealane convert -f istio/ -f services.yaml > sealane.yaml
   sealane convert --gateways -f istio/ -f services.yaml
   kubectl -n shop get svc,deploy,vs,dr -o yaml | sealane convert -f -
+  kubectl get serviceentries,sidecars -A -o yaml | sealane convert -f - -f mesh.yaml
   helm template shop ./shop | sealane convert -n shop -f - -o json
 
 Add the Services and Deployments to the input: selectors and ports come from them. \
-For Istio, add all AuthorizationPolicies and RequestAuthentications of the pods, and for CUSTOM the IstioOperator or the ConfigMap istio. \
+For Istio, add all AuthorizationPolicies and RequestAuthentications of the pods, and for CUSTOM and ServiceEntries the IstioOperator or the ConfigMap istio. \
 The objects go to standard output as YAML, and each difference to standard error. \
 The exit code is 1 if an object is not converted. If it restricts access, its AccessPolicy admits nobody. \
 The exit code is also 1 if the result may admit more calls, and no object is printed then.";
@@ -40,6 +41,9 @@ pub struct ConvertArgs {
     /// The namespace whose Istio policies apply to all namespaces.
     #[arg(long, value_name = "NAMESPACE", default_value = "istio-system")]
     pub istio_root_namespace: Namespace,
+    /// The namespace whose EgressNetworks of Linkerd apply to all namespaces.
+    #[arg(long, value_name = "NAMESPACE", default_value = "linkerd-egress")]
+    pub linkerd_egress_namespace: Namespace,
     /// The namespace of Sealane's agent. It gets the policies for all namespaces.
     #[arg(long, value_name = "NAMESPACE", default_value = NAMESPACE)]
     pub agent_namespace: Namespace,
@@ -72,6 +76,7 @@ pub fn run(args: &ConvertArgs, format: OutputFormat) -> Result<ExitCode> {
         namespace: args.namespace.to_string(),
         trust_domain: args.trust_domain.clone(),
         istio_root_namespace: args.istio_root_namespace.to_string(),
+        linkerd_egress_namespace: args.linkerd_egress_namespace.to_string(),
         agent_namespace: args.agent_namespace.to_string(),
         converts_gateways: args.gateways,
     };

@@ -215,3 +215,11 @@ spec:
   gateways: [public]
   http:
     - route: [{destination: {host: cart, port: {number: 80}}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: pay, namespace: shop}
+spec:
+  hosts: [api.pay.example]
+  resolution: DNS
+  ports: [{name: https, number: 443, protocol: TLS}, {name: sftp, number: 22, protocol: TCP}]

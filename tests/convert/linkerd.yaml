@@ -72,3 +72,16 @@ metadata: {name: authors, namespace: shop}
 spec:
   targetRef: {group: policy.linkerd.io, kind: Server, name: authors}
   requiredAuthenticationRefs: [{kind: ServiceAccount, name: books}]
+---
+apiVersion: policy.linkerd.io/v1alpha1
+kind: EgressNetwork
+metadata: {name: internet, namespace: shop}
+spec: {trafficPolicy: Deny, networks: [{cidr: 0.0.0.0/0, except: [192.0.2.0/24]}]}
+---
+apiVersion: gateway.networking.k8s.io/v1alpha2
+kind: TLSRoute
+metadata: {name: files, namespace: shop}
+spec:
+  parentRefs: [{group: policy.linkerd.io, kind: EgressNetwork, name: internet, port: 443}]
+  hostnames: ["*.files.example"]
+  rules: [{backendRefs: [{group: policy.linkerd.io, kind: EgressNetwork, name: internet}]}]

@@ -7,6 +7,7 @@ mod conditions;
 mod custom;
 mod deny;
 mod destination_rule;
+mod egress;
 mod gateway;
 mod mesh_config;
 mod peer_authentication;
@@ -18,6 +19,7 @@ mod virtual_service;
 use crate::field::Field;
 use crate::output::Output;
 use destination_rule::DestinationRules;
+use mesh_config::{ExtensionProviders, MeshConfig};
 
 pub(crate) const NETWORKING: &str = "networking.istio.io";
 const SECURITY: &str = "security.istio.io";
@@ -34,6 +36,8 @@ pub(crate) fn convert(output: &mut Output<'_>) {
     let gateways = output.inventory.options.converts_gateways.then(|| gateway::convert(output));
     virtual_service::convert(output, gateways.as_ref());
     destination_rules.apply(output);
-    authorization::convert(output);
+    let configs = MeshConfig::read_all(output.inventory);
+    authorization::convert(output, &ExtensionProviders::new(&configs));
     peer_authentication::convert(output);
+    egress::convert(output, &configs);
 }

@@ -1,6 +1,6 @@
 //! Converts the configuration of Istio, Linkerd, SMI and Consul to Gateway API routes and Sealane's policies.
 //!
-//! Invariants: every field of a converted object is either read or reported. An AccessPolicy admits no caller that its source
+//! Invariants: every field of a converted object is either read or reported. A policy allows no caller or destination that its source
 //! refuses, unless a finding says so. Every object of the result passes `sealane validate`. There is no I/O.
 
 mod access;
@@ -8,6 +8,7 @@ mod caveats;
 mod consul;
 mod coverage;
 mod crd_limits;
+mod egress;
 mod field;
 mod inventory;
 mod istio;
@@ -65,6 +66,8 @@ pub struct Options {
     pub trust_domain: String,
     /// The namespace whose Istio policies apply to all namespaces.
     pub istio_root_namespace: String,
+    /// The namespace whose EgressNetworks apply to all namespaces.
+    pub linkerd_egress_namespace: String,
     /// The namespace whose AccessPolicies apply to all namespaces.
     pub agent_namespace: String,
     /// Whether Istio's Gateways are converted. Each gets a public address.
@@ -183,7 +186,7 @@ fn convert_objects(inputs: &[InputObject], options: &Options) -> Vec<Value> {
             let cause = if is_referenced {
                 "no converted object refers to it"
             } else if input.kind == "IstioOperator" {
-                "only its extensionProviders are read"
+                "only its extensionProviders and egress settings are read"
             } else if input.kind == "Gateway" && input.group == istio::NETWORKING {
                 "add --gateways to get a Gateway of Sealane, with its own public address"
             } else {

@@ -3,6 +3,7 @@
 mod annotations;
 mod authorization;
 mod default_policy;
+mod egress;
 mod routes;
 mod server;
 mod server_routes;
@@ -22,4 +23,5 @@ pub(crate) fn convert(output: &mut Output<'_>) {
     annotations::convert(output, &profiles, &routed);
     authorization::convert(output);
     default_policy::convert(output);
+    egress::convert(output);
 }

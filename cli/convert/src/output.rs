@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The order of the output: each object comes after those that it refers to.
-const KIND_ORDER: [&str; 9] = [
+const KIND_ORDER: [&str; 10] = [
     "Service",
     "ReferenceGrant",
     "Gateway",
@@ -22,6 +22,7 @@ const KIND_ORDER: [&str; 9] = [
     "TCPRoute",
     "TrafficPolicy",
     "AccessPolicy",
+    "EgressPolicy",
 ];
 /// The labels that Istio gives to endpoints, but that pods may lack, begin like this.
 const TOPOLOGY_LABELS: [&str; 3] =

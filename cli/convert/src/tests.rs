@@ -2,6 +2,7 @@
 
 mod access;
 mod access_differences;
+mod egress;
 mod gateway;
 mod input;
 mod istio_access;
@@ -24,6 +25,7 @@ fn options() -> Options {
         namespace: "shop".to_owned(),
         trust_domain: "cluster.local".to_owned(),
         istio_root_namespace: "istio-system".to_owned(),
+        linkerd_egress_namespace: "linkerd-egress".to_owned(),
         agent_namespace: "sealane-system".to_owned(),
         converts_gateways: true,
     }

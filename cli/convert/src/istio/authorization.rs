@@ -91,16 +91,15 @@ impl<'a> AuthorizationPolicy<'a> {
     }
 }
 
-pub(super) fn convert(output: &mut Output<'_>) {
+pub(super) fn convert(output: &mut Output<'_>, providers: &ExtensionProviders) {
     let inventory = output.inventory;
-    let providers = ExtensionProviders::read(inventory);
     let authentications = inventory.all(SECURITY, "RequestAuthentication");
     let authentications: ScopeIndex<_> =
         authentications.into_iter().flat_map(|it| RequestAuthentication::read(inventory, it)).collect();
     let ambient = AmbientPods::read(inventory);
     let (mut allows, mut customs) = (Vec::new(), Vec::new());
     for object in inventory.all(SECURITY, "AuthorizationPolicy") {
-        for policy in read(inventory, object, &authentications, &providers, &ambient) {
+        for policy in read(inventory, object, &authentications, providers, &ambient) {
             match policy.action {
                 Action::Allow => allows.push(policy),
                 Action::Custom => customs.push(policy),

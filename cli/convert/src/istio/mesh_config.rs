@@ -1,4 +1,4 @@
-//! The external authorizers among the `extensionProviders` of an IstioOperator or of Istio's ConfigMap.
+//! The mesh's settings in an IstioOperator or in Istio's ConfigMap, and the external authorizers among its `extensionProviders`.
 
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, list};
@@ -21,10 +21,13 @@ const OMITTED_FIELDS: [(&str, &str); 5] = [
     ("clearRouteCache", "the authorizer cannot change a request's route"),
 ];
 
-pub(super) struct ExtensionProviders(Vec<Value>);
+pub(super) struct MeshConfig<'a> {
+    pub(super) object: &'a InputObject,
+    pub(super) value: Value,
+}
 
-impl ExtensionProviders {
-    pub(super) fn read(inventory: &Inventory<'_>) -> Self {
+impl<'a> MeshConfig<'a> {
+    pub(super) fn read_all(inventory: &Inventory<'a>) -> Vec<Self> {
         let mut configs = Vec::new();
         for operator in inventory.all("install.istio.io", "IstioOperator") {
             let spec = &operator.value["spec"];
@@ -38,7 +41,7 @@ impl ExtensionProviders {
             match text.objects().ok().and_then(|objects| objects.first()?.parse().ok()) {
                 Some(config) => configs.push((map, config)),
                 None => {
-                    map.root().get("data").get("mesh").warn("is not valid YAML, so its providers are unknown")
+                    map.root().get("data").get("mesh").warn("is not valid YAML, so its settings are unknown")
                 }
             }
         }
@@ -50,8 +53,16 @@ impl ExtensionProviders {
                 ));
             }
         }
+        configs.into_iter().map(|(object, value)| MeshConfig { object, value }).collect()
+    }
+}
+
+pub(super) struct ExtensionProviders(Vec<Value>);
+
+impl ExtensionProviders {
+    pub(super) fn new(configs: &[MeshConfig<'_>]) -> Self {
         ExtensionProviders(
-            configs.iter().flat_map(|(_, config)| list(&config["extensionProviders"])).cloned().collect(),
+            configs.iter().flat_map(|config| list(&config.value["extensionProviders"])).cloned().collect(),
         )
     }
 

@@ -66,10 +66,10 @@ fn remove_overridden_parents(route: &InputObject, spec: &mut Value, profiles: &A
 }
 
 /// Marks the whole `spec` as read. That would hide unread conditions of a route that also restricts access.
-fn take_spec(route: &InputObject) -> Field<'_> {
+pub(super) fn take_spec(route: &InputObject) -> Field<'_> {
     let field = route.traffic_spec();
     if list(&field.accept()["parentRefs"]).any(|parent| parent["kind"] == "Server") {
-        field.fail("has a Server and a Service as parents: write a route for each");
+        field.fail("has a Server and a Service or an EgressNetwork as parents: write a route for each");
     }
     field
 }

@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn the_examples_convert_without_errors_to_every_kind() {
     for (mesh, expected) in [
-        ("istio", "Service Gateway HTTPRoute TLSRoute TCPRoute TrafficPolicy AccessPolicy"),
-        ("linkerd", "ReferenceGrant HTTPRoute GRPCRoute TCPRoute TrafficPolicy AccessPolicy"),
+        ("istio", "Service Gateway HTTPRoute TLSRoute TCPRoute TrafficPolicy AccessPolicy EgressPolicy"),
+        ("linkerd", "ReferenceGrant HTTPRoute GRPCRoute TCPRoute TrafficPolicy AccessPolicy EgressPolicy"),
         ("consul", "Service HTTPRoute TCPRoute AccessPolicy"),
         ("smi", "HTTPRoute TCPRoute AccessPolicy"),
     ] {
