@@ -1,5 +1,6 @@
 //! The configuration of an exit in a gateway: the outside hosts of an export, and the addresses that they may have.
 
+use super::items::local::ranges;
 use crate::tls::origination::TlsOriginator;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;
@@ -26,10 +27,6 @@ impl ExitConfig {
         service: &ServiceKey,
         is_http2: bool,
     ) -> Result<Self, InvalidMessage> {
-        let ranges = |texts: &[String], name: &str| {
-            let parsed: Result<Vec<Cidr>, _> = texts.iter().map(|text| text.parse()).collect();
-            parsed.map_err(|_| InvalidMessage::new(name, "has an invalid range"))
-        };
         Ok(ExitConfig {
             hosts: HostPattern::parse(&message.host)
                 .map_err(|error| InvalidMessage::new("exit.host", error.to_string()))?,

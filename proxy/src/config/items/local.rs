@@ -129,13 +129,14 @@ pub(super) fn mesh(message: wire::MeshConfig) -> MeshItem {
     })
 }
 
+pub(in crate::config) fn ranges(texts: &[String], name: &str) -> Result<Vec<Cidr>, InvalidMessage> {
+    let parsed: Result<Vec<Cidr>, _> = texts.iter().map(|text| text.parse()).collect();
+    parsed.map_err(|_| InvalidMessage::new(name, "must contain only CIDRs"))
+}
+
 fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
     let port = |port: wire::PodPort| {
         Ok((field::port(port.app_port, "ports.app_port")?, field::required(port.service, "ports.service")?))
-    };
-    let ranges = |texts: &[String], name| {
-        let parsed: Result<Vec<Cidr>, _> = texts.iter().map(|text| text.parse()).collect();
-        parsed.map_err(|_| InvalidMessage::new(name, "must contain only CIDRs"))
     };
     let limit = |port: &wire::PodPort| {
         Some((port.app_port.try_into().ok()?, RateLimit::from_wire(port.rate_limit.clone())?))
