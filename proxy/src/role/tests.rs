@@ -42,12 +42,14 @@ mod access;
 mod capture;
 mod chain;
 mod connection_stats;
+mod exits;
 mod failover;
 mod gateway_ports;
 mod local_calls;
 mod refusals;
 mod requests;
 mod sessions;
+mod tls_server;
 pub(crate) mod wait;
 
 pub(crate) const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

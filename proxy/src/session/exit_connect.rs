@@ -94,3 +94,21 @@ async fn read_head<T>(
     }
     head.lines().next().and_then(parse).ok_or_else(invalid)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_is_bounded_names_a_host_and_leaves_later_bytes() {
+        let mut bytes = &b"CONNECT A.test:443 HTTP/1.1\r\nHost: b.test\r\n\r\nlater"[..];
+        let expected = ExitTarget { host: HostName::parse("a.test").unwrap(), port: 443 };
+        assert_eq!((ExitTarget::read(&mut bytes).await.unwrap(), bytes), (expected, &b"later"[..]));
+        let long = format!("a.test:1 {}\r\n\r\n", "x".repeat(5000));
+        for rest in
+            ["192.0.2.1:1 HTTP/1.1\r\n\r\n", "a.test HTTP/1.1\r\n\r\n", "a.test:1 HTTP/1.1\r\n", &long]
+        {
+            assert!(ExitTarget::read(&mut format!("CONNECT {rest}").as_bytes()).await.is_err(), "{rest}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! A caller in `east`, and the gateways of `west` and `north` as its exits.
+
+use super::tls_server::terminate_tls;
+use super::*;
+use crate::config::exit::ExitConfig;
+use crate::io::relay::ReplayBuffer;
+use crate::outbound::call::OutboundCall;
+use crate::session::exit_connect::ExitTarget;
+use sealane_proto::agent::v1 as wire;
+use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
+use sealane_route::egress::HostName;
+use sealane_runtime::file::{self, FileAccess};
+use sealane_trust::pem::encode_certificates;
+
+fn exit_to(host: &str) -> wire::Exit {
+    wire::Exit {
+        host: host.to_owned(),
+        allowed_ranges: vec!["127.0.0.1/32".to_owned()],
+        ..Default::default()
+    }
+}
+
+struct Exits {
+    client: TestProxy,
+    /// In the order of failover. Both resolve `local.test`, and only the second `north.test`.
+    gateways: Vec<TestProxy>,
+    certificates: tempfile::TempDir,
+    app: SocketAddr,
+    has_sessions: bool,
+}
+
+impl Exits {
+    async fn start(app: SocketAddr) -> Self {
+        let (east, certificates) = (TestCluster::new("east"), tempfile::tempdir().unwrap());
+        let mut client = TestProxy::new(&east, "ns/shop/sa/web");
+        let (mut gateways, mut candidates) = (Vec::new(), Vec::new());
+        for (cluster, tier) in [("west", Tier::Remote), ("north", Tier::Avoided)] {
+            let cluster = TestCluster::new(cluster);
+            let mut gateway = TestProxy::new(&cluster, "sealane/gateway");
+            Arc::get_mut(&mut gateway.context).unwrap().exit_certificates =
+                Some(certificates.path().to_owned());
+            gateway.context.resolver.learn_for_test("local.test", &[LOCALHOST]);
+            gateway.apply(vec![ConfigItem::Peer(cluster.peer(true)), ConfigItem::Peer(east.peer(false))]);
+            client.apply(vec![ConfigItem::Peer(cluster.peer(false))]);
+            let address = gateway.gateway(ListenerLimits::default()).await;
+            candidates.push(by_gateway(cluster.name, tier, address, &[cluster.id("sealane/gateway")]));
+            gateways.push(gateway);
+        }
+        gateways[1].context.resolver.learn_for_test("north.test", &[LOCALHOST]);
+        client.apply(vec![outbound(candidates)]);
+        Exits { client, gateways, certificates, app, has_sessions: true }
+    }
+
+    fn configure(&mut self, exit: &wire::Exit, rule: Option<AccessRule>) {
+        let policy = |rule| AccessPolicy {
+            name: "shop/exit".to_owned(),
+            mode: PolicyMode::Enforce,
+            rules: vec![rule],
+        };
+        let access = rule.map(policy).into_iter().collect();
+        let exit = Some(Arc::new(ExitConfig::from_wire(exit.clone(), &service(), false).unwrap()));
+        let endpoint = TargetItem { exit, access, ..target(ENDPOINT, None, self.app) };
+        for gateway in &mut self.gateways {
+            let item = inbound(vec![endpoint.clone()], &["east"]);
+            gateway.apply(vec![if self.has_sessions { with_sessions(item) } else { item }]);
+        }
+    }
+
+    /// Connects to a host that speaks first. Returns its greeting and the exit's cluster, or why the connection failed.
+    async fn call(&self, host: &str) -> String {
+        let ((socket, entry), context) = (listener().await, &self.client.context);
+        let target = ExitTarget { host: HostName::parse(host).unwrap(), port: self.app.port() };
+        let snapshot = context.current.load();
+        let choices = &snapshot.outbound[&service()].ports[&80].choices;
+        let call = OutboundCall {
+            choices,
+            client: None,
+            delegated: None,
+            test: None,
+            backend_tls: None,
+            exit: Some(&target),
+        };
+        let log = ConnectionLog::new(Arc::clone(&context.metrics));
+        let proxying = async {
+            let (mut client, from) = socket.accept().await.unwrap();
+            let connection = log.begin(TrafficDirection::Outbound, None, from);
+            crate::outbound::proxy_opaque(
+                context,
+                &mut client,
+                &mut ReplayBuffer::default(),
+                &call,
+                connection,
+            )
+            .await;
+        };
+        let (greeting, ()) = tokio::join!(read_response(entry), proxying);
+        let record = &serde_json::to_value(log.dump()).unwrap()[0];
+        match greeting {
+            Ok(greeting) => format!("{greeting} through {}", record["cluster"].as_str().unwrap()),
+            Err(_) => record["reason"].to_string(),
+        }
+    }
+
+    async fn assert_refused(&self, host: &str, reason: &str) {
+        let result = self.call(host).await;
+        assert!(result.contains(reason), "{host}: {result}");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_fails_over_and_ejects_only_an_exit_that_has_no_other_host() {
+    for has_sessions in [true, false] {
+        let mut exits = Exits { has_sessions, ..Exits::start(greeting_app("hello").await).await };
+        exits.configure(&exit_to("*.test"), None);
+        assert_eq!(exits.call("north.test").await, "hello through north");
+        assert_eq!(exits.call("LOCAL.test.").await, "hello through west");
+        assert_eq!(exits.client.context.metrics.ejections.get(), 0);
+        exits.configure(&exit_to("north.test"), None);
+        assert_eq!(exits.call("north.test").await, "hello through north");
+        assert_eq!(exits.client.context.metrics.ejections.get(), 1);
+    }
+}
+
+#[tokio::test]
+async fn an_exit_dials_nothing_for_another_host_a_local_address_or_a_denied_caller() {
+    let (host, address) = listener().await;
+    let mut exits = Exits::start(address).await;
+    let exit = exit_to("local.test");
+    exits.configure(&exit, None);
+    exits.assert_refused("north.test", "leads only to local.test").await;
+    let only_get =
+        AccessRule { ports: vec![address.port()], methods: vec!["GET".to_owned()], ..AccessRule::default() };
+    exits.configure(&exit, Some(only_get));
+    exits.assert_refused("local.test", "does not check requests").await;
+    exits.configure(&exit, Some(AccessRule { namespaces: vec!["pay".to_owned()], ..AccessRule::default() }));
+    exits.assert_refused("local.test", "not authorized").await;
+    exits.configure(&wire::Exit { allowed_ranges: Vec::new(), ..exit }, None);
+    exits.assert_refused("local.test", "only loopback").await;
+    assert_eq!(host.into_std().unwrap().accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[test]
+fn a_cluster_address_must_be_allowed() {
+    let (cluster_ranges, allowed_ranges) = (vec!["10.1.0.0/16".to_owned()], vec!["10.1.9.0/24".to_owned()]);
+    let exit = wire::Exit { cluster_ranges, allowed_ranges, ..exit_to("*.test") };
+    let exit = ExitConfig::from_wire(exit, &service(), false).unwrap();
+    let addresses = ["10.1.0.1", "::ffff:10.1.0.1", "10.1.9.1", "10.2.0.1"];
+    assert_eq!(addresses.map(|text| exit.may_dial(text.parse().unwrap())), [false, false, true, true]);
+}
+
+#[tokio::test]
+async fn a_client_of_the_import_itself_reaches_the_only_host() {
+    let mut exits = Exits::start(echo_at_end().await).await;
+    exits.configure(&exit_to("local.test"), None);
+    assert_round_trip(exits.client.outbound().await).await;
+}
+
+#[tokio::test]
+async fn originated_tls_verifies_the_host_and_presents_the_gateways_certificate() {
+    let (ca, anonymous, known) =
+        (Ca::new("backend.test"), greeting_app("anonymous").await, greeting_app("known").await);
+    let host =
+        terminate_tls(&ca, move |tls| if tls.peer_certificates().is_some() { known } else { anonymous })
+            .await;
+    let with_tls = |ca: &Ca, client_certificate| {
+        let (port, roots) = (Some(host.port().into()), Some(encode_certificates(ca.authority().chain())));
+        wire::Exit { tls: Some(wire::ExitTls { port, roots, client_certificate }), ..exit_to("*.test") }
+    };
+    let mut exits = Exits::start(closed_address()).await;
+    exits.configure(&with_tls(&ca, false), None);
+    assert_eq!(exits.call("local.test").await, "anonymous through west");
+    exits.assert_refused("north.test", "the TLS handshake failed").await;
+    exits.configure(&with_tls(&Ca::new("other.test"), false), None);
+    exits.assert_refused("local.test", "the TLS handshake failed").await;
+
+    exits.configure(&with_tls(&ca, true), None);
+    exits.assert_refused("local.test", "the client certificate cannot be read").await;
+    let ((chain, key), directory) = (ca.certify("client"), exits.certificates.path().join("shop/cart"));
+    std::fs::create_dir_all(&directory).unwrap();
+    std::fs::write(directory.join("tls.crt"), encode_certificates(&chain)).unwrap();
+    file::write(&directory.join("tls.key"), key.to_pem().as_bytes(), FileAccess::Private).unwrap();
+    assert!(exits.call("local.test").await.starts_with("known"));
+}
