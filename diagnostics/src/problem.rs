@@ -9,6 +9,7 @@ mod clusters;
 mod config;
 mod context;
 mod detect;
+mod egress;
 mod exports;
 mod foreign;
 mod formatting;
@@ -292,6 +293,12 @@ codes! {
     IngressInvalid = "ingress-invalid",
     /// A certificate of a Gateway expires soon, or has expired.
     IngressCertificateExpiring = "ingress-certificate-expiring",
+    /// An EgressPolicy refuses connections to outside hosts.
+    EgressRefused = "egress-refused",
+    /// An EgressPolicy in Audit mode would refuse connections to outside hosts.
+    EgressAudited = "egress-audited",
+    /// A cluster had EgressPolicies, and its agent went back to a version that ignores them.
+    EgressIgnored = "egress-ignored",
     /// Clients request a service whose namespace does not exist in their cluster.
     NamespaceMissing = "namespace-missing",
     /// Clients request a service that their cluster may not import.

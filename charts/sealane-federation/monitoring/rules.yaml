@@ -618,6 +618,39 @@ groups:
           description: >-
             These calls are balanced by connection, not by request. `sealane check` prints the patch that declares the ports.
           runbook_url: docs/troubleshoot/problems.md#undeclared-http
+      - alert: SealaneEgressRefused
+        expr: >-
+          max(sealane_federation_problems{code="egress-refused"}) > 0
+        for: 5m
+        labels: {severity: warning, code: egress-refused}
+        annotations:
+          summary: >-
+            EgressPolicies refuse connections to outside hosts
+          description: >-
+            `sealane status` names the policies, the workloads and the hosts.
+          runbook_url: docs/troubleshoot/problems.md#egress-refused
+      - alert: SealaneEgressAudited
+        expr: >-
+          max(sealane_federation_problems{code="egress-audited"}) > 0
+        for: 1h
+        labels: {severity: info, code: egress-audited}
+        annotations:
+          summary: >-
+            EgressPolicies in Audit mode would refuse connections
+          description: >-
+            Nothing fails yet. Before you enforce them, see the hosts with `sealane stat --by host`.
+          runbook_url: docs/troubleshoot/problems.md#egress-audited
+      - alert: SealaneEgressIgnored
+        expr: >-
+          max(sealane_federation_problems{code="egress-ignored"}) > 0
+        for: 5m
+        labels: {severity: warning, code: egress-ignored}
+        annotations:
+          summary: >-
+            The agents of {{ $value }} clusters ignore their EgressPolicies
+          description: >-
+            They went back to an older version, so new pods can connect to any outside host. Upgrade them again.
+          runbook_url: docs/troubleshoot/problems.md#egress-ignored
       - alert: SealaneForeignMeshFailing
         expr: >-
           max(sealane_federation_problems{code="foreign-mesh-failing"}) > 0

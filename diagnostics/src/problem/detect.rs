@@ -9,8 +9,8 @@ use super::exports::ExportSurvey;
 use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
-    applications, certificates, clusters, config, exports, foreign, gateways, imports, manifests, networks,
-    refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
+    applications, certificates, clusters, config, egress, exports, foreign, gateways, imports, manifests,
+    networks, refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
@@ -42,6 +42,7 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     root_causes::absorb(&context, causes, &mut problems);
     problems.extend(foreign);
     let mut problems = requests.merge(&context, &calls, problems);
+    problems.extend(egress::find(&mut context));
     problems.extend(undeclared_http::find(&context));
     problems.extend(refused_clients::find(&context, &problems));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);

@@ -7,6 +7,7 @@ use super::finding::{MIN_FAILED_REQUESTS, WARNING_PERCENT, percent};
 use super::index::{RequestIndex, sum};
 use super::response_class::ResponseClass;
 use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, RequestCounts};
+use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
 use std::collections::BTreeMap;
@@ -183,6 +184,8 @@ pub struct TrafficHistory {
     /// For each dialled service, the first backend that had samples. Routes may send it no request itself.
     first_backends: BTreeMap<ServiceKey, ServiceKey>,
     ejected_since: BTreeMap<EjectionKey, Millis>,
+    /// When each cluster last reported that it has EgressPolicies, and its agent's version then.
+    pub(in crate::problem) egress_policies: BTreeMap<ClusterId, (Millis, String)>,
 }
 
 impl TrafficHistory {
