@@ -4,6 +4,7 @@
 
 use crate::access::{AccessReport, CheckedCaller};
 use crate::config_objects::{ClusterObjects, ConfigCategory, ConfigFilter, ReportedFinding};
+use crate::egress::{EgressReport, EgressRequest};
 use crate::ingress::{ClusterGateways, UrlRequest};
 use crate::routes::{
     BackendTarget, ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares,
@@ -46,6 +47,13 @@ pub enum RouteQuery {
         request: UrlRequest,
         /// What the cluster's proxies have ejected.
         ejections: Vec<EjectedEndpoints>,
+    },
+    /// What do the EgressPolicies of the cluster's pods do with this outside host?
+    ExplainEgress {
+        /// The host and the pods. Its `caller` is no SPIFFE ID.
+        request: EgressRequest,
+        /// The workloads that connected to the host in the last minute.
+        recent_callers: Vec<String>,
     },
     /// Where does the traffic for this import go?
     Shares {
@@ -92,6 +100,8 @@ pub enum RouteAnswer {
     Explain(MatchedRoutes),
     /// The decision of each Gateway.
     ExplainUrl(ClusterGateways),
+    /// The verdict of each workload.
+    ExplainEgress(EgressReport),
     /// The present traffic.
     Shares {
         /// The shares.

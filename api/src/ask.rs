@@ -1,5 +1,6 @@
 //! Diagnostic queries to a cluster, and the parts of their responses.
 
+use crate::egress::OutsideTarget;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -9,6 +10,8 @@ use utoipa::ToSchema;
 pub enum Question {
     /// Call a service from one of the cluster's proxies, and report how far the call gets.
     Call(TestCall),
+    /// Connect to an outside host from a pod's proxy, if its EgressPolicies allow that. No data is sent.
+    Connect(TestConnection),
     /// Fetch the latest log lines of the cluster's agent or proxies.
     Logs(LogQuestion),
 }
@@ -32,6 +35,17 @@ pub struct TestCall {
     /// The pod whose proxy makes the call, as `NAMESPACE/NAME`. Without it, any suitable proxy does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
+}
+
+/// The parameters of a test connection to an outside host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TestConnection {
+    /// The outside host, as `HOST:PORT`.
+    #[schema(value_type = String)]
+    pub destination: OutsideTarget,
+    /// The pod whose proxy connects, as `NAMESPACE/NAME`.
+    pub proxy: String,
 }
 
 /// The parameters of a log query.
@@ -115,7 +129,7 @@ pub enum TestCallFailureReason {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Hop {
     /// The name of this step of the test call: `view`, `identity`, `route`, `place`, `connection`, `encryption`, `application` or
-    /// `answer`. Newer proxies may report others.
+    /// `answer`. A test connection also has `dns` and `policy`. Newer proxies may report others.
     pub name: String,
     /// What this step of the test call reached: an address, an identity or a cluster.
     pub at: String,

@@ -1,6 +1,7 @@
 //! The types of `/requests` and `/tap`.
 
 use super::{CallSide, Freshness};
+use crate::egress::EgressTraffic;
 use sealane_core::diagnostics::requests::{RequestOutcome, RequestRate};
 use sealane_route::policy::GRPC_CODES;
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,9 @@ pub struct Requests {
     /// The pods and clusters that calling proxies have ejected now; at most 100.
     #[serde(default)]
     pub ejections: Vec<EjectionRow>,
+    /// The connections to outside hosts. Every filter applies to their callers. Only with `by=service`, `caller` and `edge`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<EgressTraffic>,
 }
 
 /// What a row is about. A field is `null` if it is unknown, or no part of the grouping.

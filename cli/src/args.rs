@@ -187,7 +187,7 @@ pub enum Command {
         watch: WatchArgs,
     },
     /// Explain the routing from one cluster to a service: every endpoint and gateway, used or not, with the reason. Or show
-    /// which rule of its routes takes a request, or what the Gateways do with a URL.
+    /// which rule of its routes takes a request, what the Gateways do with a URL, or what EgressPolicies do with an outside host.
     #[command(after_help = examples::EXPLAIN)]
     Explain {
         /// The service or the URL, and the calling cluster.

@@ -6,6 +6,7 @@ mod absence;
 mod access;
 mod error;
 mod explain;
+mod explain_egress;
 mod explain_url;
 mod gateway_shares;
 mod list;
@@ -19,6 +20,7 @@ pub use absence::ObjectSource;
 pub use list::ListSources;
 
 use crate::proxy_api::registry::ProxyRegistry;
+use explain_egress::EgressExplainer;
 use sealane_agent_model::index::{ClusterIndex, IngressSync};
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
@@ -59,6 +61,7 @@ impl RouteQuerySources {
         let config = self.common.borrow().clone().ok_or("the agent has not read its cluster yet")?;
         let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
         let (cluster, config, ingress) = (&self.cluster, &*config, self.lists.ingress.borrow().clone());
+        let on_kubernetes = matches!(self.source, ObjectSource::ApiServer(_));
         let answer = match query {
             RouteQuery::List { category, filter } => RouteAnswer::List(
                 self.lists
@@ -103,12 +106,17 @@ impl RouteQuerySources {
                     .map(|state| explain_url::explain(model, &state.translation, &request, clock::now()));
                 RouteAnswer::ExplainUrl(explained.unwrap_or_default())
             }
+            RouteQuery::ExplainEgress { request, recent_callers } => {
+                let explainer =
+                    EgressExplainer { index: &index(), on_kubernetes, sharing: self.lists.sharing };
+                RouteAnswer::ExplainEgress(explainer.explain(&request, &recent_callers)?)
+            }
             RouteQuery::Shares { service, ejections } => explain::shares(
                 TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index()) },
                 &service,
             )?,
             RouteQuery::Access { queries, assumed } => {
-                let (index, on_kubernetes) = (index(), matches!(self.source, ObjectSource::ApiServer(_)));
+                let index = index();
                 let model = TrafficModel::new(self, config, &index);
                 RouteAnswer::Access(access::check(model, on_kubernetes, &queries, assumed)?)
             }

@@ -11,6 +11,7 @@ mod backup;
 mod callers;
 mod cluster;
 mod config_objects;
+mod egress;
 mod etag;
 mod events;
 mod explain;
@@ -78,6 +79,7 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/services/{namespace}/{name}", get(service::service))
         .route("/services/{namespace}/{name}/endpoints", get(service::endpoints))
         .route("/explain", post(explain_url::explain_url))
+        .route("/explain/egress", post(egress::explain_egress))
         .route("/explain/{namespace}/{name}", get(explain::explain).post(explain_request::explain_request))
         .route("/rollout", post(rollout::rollout))
         .route("/routes", get(config_objects::routes))

@@ -73,10 +73,18 @@ impl CollectedObservations {
         &'a self,
         state: &'a State,
     ) -> impl Iterator<Item = (&'a ClusterName, &'a RequestSummary)> {
+        self.recent_summaries(state).map(|(cluster, summary)| (cluster, &summary.requests))
+    }
+
+    /// The summaries whose traffic is recent enough to show.
+    pub(crate) fn recent_summaries<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = (&'a ClusterName, &'a ClusterHealthSummary)> {
         self.clusters.iter().filter_map(|(id, observation)| {
             let (summary, _) =
                 observation.summary.as_ref().filter(|(_, age_ms)| *age_ms <= MAX_REQUESTS_AGE_MS)?;
-            Some((&state.clusters.get(id)?.name, &summary.requests))
+            Some((&state.clusters.get(id)?.name, &**summary))
         })
     }
 }

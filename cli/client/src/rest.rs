@@ -11,6 +11,7 @@ use futures::stream::{self, Stream, StreamExt};
 use http::response::Parts;
 use http::{HeaderMap, StatusCode};
 use hyper::body::Bytes;
+use sealane_api::egress::{EgressExplanation, EgressRequest};
 use sealane_api::ingress::{UrlExplanation, UrlRequest};
 use sealane_api::routes::{ExplainedRequest, RequestExplanation, Rollout, RolloutRequest};
 use sealane_api::{
@@ -246,6 +247,14 @@ impl StatusClient {
     /// Fails if no server responds, or there is no such cluster.
     pub async fn explain_url(&self, request: &UrlRequest) -> Result<UrlExplanation> {
         self.request("explain", Some(serde_json::to_vec(request)?.into())).await
+    }
+
+    /// POST /api/v1/explain/egress.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or the cluster's agent has no verdict.
+    pub async fn explain_egress(&self, request: &EgressRequest) -> Result<EgressExplanation> {
+        self.request("explain/egress", Some(serde_json::to_vec(request)?.into())).await
     }
 
     /// POST /api/v1/rollout.

@@ -49,7 +49,8 @@ Examples:
   sealane explain shop/cart --from east -X POST --caller shop/web   may this caller send it
   sealane explain shop/cart --from east -X POST --path /items -H x-canary:true
   sealane explain https://shop.example.com/cart                     its Gateway, certificate, rule and backends
-  sealane explain https://shop.example.com/ --client 192.0.2.7      may this client enter";
+  sealane explain https://shop.example.com/ --client 192.0.2.7      may this client enter
+  sealane explain api.pay.example:443 --from east                   which pods may connect to this outside host";
 
 /// The examples of `sealane history`.
 pub(super) const HISTORY: &str = "\

@@ -4,6 +4,7 @@
 mod api;
 mod cluster;
 mod connectivity;
+mod egress;
 mod federation;
 mod host;
 mod mesh;
@@ -12,6 +13,7 @@ mod report;
 mod url;
 
 use super::destination::Destination;
+use super::destination::DestinationKind::{Outside, Service, Url};
 use crate::k8s::KubeconfigArgs;
 use crate::options::GlobalArgs;
 use anyhow::{Result, ensure};
@@ -33,6 +35,7 @@ Examples:
   sealane check shop/pay --from east --to west --http /healthz
   sealane check https://shop.example.com/cart       its Gateways and backends, and a GET from this machine
   sealane check https://shop.example.com --from east --address 192.0.2.10 --ca-file ca.crt
+  sealane check api.pay.example:443 --from east     connect to an outside host as a pod of east does
   sealane check --pre --kube-context east           before an installation: the cluster, and your rights there
   sealane check --pre --reach s1.example.org:7443   before an installation: this machine
   sealane check --mesh shop --kube-context east     what the label sealane.dev/mesh=sidecar on shop would change
@@ -48,10 +51,11 @@ This needs the certificate of an administrator.";
 /// Arguments of `sealane check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// Test a call to this service, or a request for this URL. Without it, the command checks the federation.
-    #[arg(value_name = "NAMESPACE/NAME|URL", conflicts_with = "pre")]
+    /// Test a call to this service, a request for this URL, or a connection to this outside host. Without it, the command
+    /// checks the federation.
+    #[arg(value_name = "NAMESPACE/NAME|URL|HOST:PORT", conflicts_with = "pre")]
     pub service: Option<Destination>,
-    /// The calling cluster, which a service requires. For a URL, the Gateway's cluster [default: all].
+    /// The calling cluster, which a service and an outside host require. For a URL, the Gateway's cluster [default: all].
     #[arg(long, value_name = "CLUSTER", requires = "service")]
     pub from: Option<ClusterName>,
     /// The options of the test call.
@@ -79,14 +83,17 @@ pub struct CheckArgs {
 impl CheckArgs {
     pub(crate) fn check_options(&self) -> Result<(), clap::Error> {
         let CheckArgs { service: Some(destination), from, call, url, .. } = self else { return Ok(()) };
-        let of_services = [
-            ("--to", call.to.is_some()),
-            ("--port", call.port.is_some()),
-            ("--http", call.http.is_some()),
-            ("--proxy", call.proxy.is_some()),
-        ];
-        let of_urls = [("--address", url.address.is_some()), ("--ca-file", url.ca_file.is_some())];
-        destination.check_options(from.as_ref(), &of_services, &of_urls)
+        destination.check_options(
+            from.as_ref(),
+            &[
+                ("--to", call.to.is_some(), &[Service]),
+                ("--port", call.port.is_some(), &[Service]),
+                ("--http", call.http.is_some(), &[Service]),
+                ("--proxy", call.proxy.is_some(), &[Service, Outside]),
+                ("--address", url.address.is_some(), &[Url]),
+                ("--ca-file", url.ca_file.is_some(), &[Url]),
+            ],
+        )
     }
 }
 
@@ -161,8 +168,13 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     let (Some(Destination::Service(service)), Some(from)) = (&service, &from) else {
         let mut client = StatusClient::new(context).consistent(global.consistent);
         client.refresh_members().await;
-        let groups = match &service {
-            Some(Destination::Url(request)) => url::groups(&client, request, from.as_ref(), &url).await?,
+        let groups = match (&service, &from) {
+            (Some(Destination::Outside(target)), Some(from)) => {
+                egress::groups(&client, target, from, call.proxy).await?
+            }
+            (Some(Destination::Url(request)), _) => {
+                url::groups(&client, request, from.as_ref(), &url).await?
+            }
             _ => federation::groups(&client).await,
         };
         return CheckReport::new(groups).print(format);
@@ -198,6 +210,9 @@ mod tests {
         assert!(!parses("sealane check https://a.test --to west"));
         assert!(!parses("sealane check shop/pay --from east --address ::1"));
         assert!(parses("sealane check shop/pay --from east --port 80"));
+        assert!(parses("sealane check a.test:443 --from east --proxy shop/web-1"));
+        assert!(!parses("sealane check a.test:443 --from east --http /"));
+        assert!(!parses("sealane check a.test:443"));
         assert!(parses("sealane check --mesh shop --kube-context east"));
         for other in ["--pre", "shop/pay --from east", "--port 80", "--reach s1:1"] {
             assert!(!parses(&format!("sealane check --mesh shop {other}")), "{other}");

@@ -1,6 +1,7 @@
-//! What `explain` and `check` are about: a service of the mesh, or a URL that a Gateway serves.
+//! What `explain` and `check` are about: a service of the mesh, a URL that a Gateway serves, or an outside host.
 
 use clap::error::ErrorKind;
+use sealane_api::egress::{InvalidOutsideTarget, OutsideTarget};
 use sealane_api::ingress::UrlRequest;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use std::str::FromStr;
@@ -12,17 +13,22 @@ pub enum Destination {
     Service(ServiceKey),
     /// A GET request for a URL.
     Url(Box<UrlRequest>),
+    /// A host outside the cluster.
+    Outside(OutsideTarget),
 }
 
 /// Why a text is no [`Destination`].
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidDestination {
     /// It has no scheme, and is no service.
-    #[error("{0}; a URL begins with https:// or http://")]
+    #[error("{0}; a URL begins with https:// or http://, and an outside host is HOST:PORT")]
     Service(#[from] NameError),
     /// It has a scheme, and is no HTTP URL.
     #[error("expected https://HOST[:PORT][/PATH] or http://HOST[:PORT][/PATH], without a user name")]
     Url,
+    /// It has a port and no scheme, and is no host.
+    #[error(transparent)]
+    Outside(#[from] InvalidOutsideTarget),
 }
 
 impl FromStr for Destination {
@@ -31,6 +37,7 @@ impl FromStr for Destination {
     fn from_str(text: &str) -> Result<Self, InvalidDestination> {
         match text.contains("://") {
             true => Ok(Destination::Url(Box::new(parse_url(text).ok_or(InvalidDestination::Url)?))),
+            false if text.contains(':') && !text.contains('/') => Ok(Destination::Outside(text.parse()?)),
             false => Ok(Destination::Service(text.parse()?)),
         }
     }
@@ -53,27 +60,35 @@ fn parse_url(text: &str) -> Option<UrlRequest> {
     })
 }
 
-/// Options by their flags, and whether each was given.
-type GivenOptions<'a> = &'a [(&'a str, bool)];
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DestinationKind {
+    Service,
+    Url,
+    Outside,
+}
+
+/// Options by their flags: whether each was given, and the kinds of destination that take it.
+type GivenOptions<'a> = &'a [(&'a str, bool, &'a [DestinationKind])];
 
 impl Destination {
     /// Checks the options that depend on the kind of destination, which clap cannot express.
     pub(super) fn check_options(
         &self,
         from: Option<&ClusterName>,
-        of_services: GivenOptions<'_>,
-        of_urls: GivenOptions<'_>,
+        options: GivenOptions<'_>,
     ) -> Result<(), clap::Error> {
-        let (kind, others) = match self {
-            Destination::Service(_) if from.is_none() => {
-                let message = "a service needs the calling cluster: add --from <CLUSTER>\n";
-                return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, message));
-            }
-            Destination::Service(_) => ("a service", of_urls),
-            Destination::Url(_) => ("a URL", of_services),
+        let (kind, noun) = match self {
+            Destination::Service(_) => (DestinationKind::Service, "a service"),
+            Destination::Url(_) => (DestinationKind::Url, "a URL"),
+            Destination::Outside(_) => (DestinationKind::Outside, "an outside host"),
         };
-        others.iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(flag, _)| {
-            Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("{flag} cannot be used with {kind}\n")))
+        if kind != DestinationKind::Url && from.is_none() {
+            let message = format!("{noun} needs the calling cluster: add --from <CLUSTER>\n");
+            return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, message));
+        }
+        let unusable = options.iter().find(|(_, is_given, kinds)| *is_given && !kinds.contains(&kind));
+        unusable.map_or(Ok(()), |(flag, ..)| {
+            Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("{flag} cannot be used with {noun}\n")))
         })
     }
 }

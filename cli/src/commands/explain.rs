@@ -1,6 +1,7 @@
 //! `sealane explain`: shows the shares of a service's traffic, and why each pod and gateway is used or not. Also shows each exporting
 //! cluster's liveness evidence, and the callers that its policies deny.
 
+mod egress;
 mod request;
 mod url;
 
@@ -20,10 +21,10 @@ use std::time::Duration;
 /// What `sealane explain` is about.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ExplainArgs {
-    /// The target service, or a URL that a Gateway serves.
-    #[arg(value_name = "NAMESPACE/NAME|URL")]
+    /// The target service, a URL that a Gateway serves, or a host outside the cluster.
+    #[arg(value_name = "NAMESPACE/NAME|URL|HOST:PORT")]
     pub service: Destination,
-    /// The calling cluster, which a service requires. For a URL, the Gateway's cluster [default: all].
+    /// The calling cluster, which a service and an outside host require. For a URL, the Gateway's cluster [default: all].
     #[arg(long, value_name = "CLUSTER")]
     pub from: Option<ClusterName>,
 }
@@ -39,13 +40,17 @@ pub async fn run(
     request: &RequestArgs,
     format: OutputFormat,
 ) -> Result<()> {
+    let from = || args.from.as_ref().context("--from is missing");
     let service = match &args.service {
         Destination::Service(service) => service.clone(),
+        Destination::Outside(target) => {
+            return egress::run(client, &request.for_outside(target, from()?), format).await;
+        }
         Destination::Url(url) => {
             return url::run(client, &request.for_url(url, args.from.as_ref()), format).await;
         }
     };
-    let query = &ServiceFromArgs { service, from: args.from.clone().context("a service needs --from")? };
+    let query = &ServiceFromArgs { service, from: from()?.clone() };
     if *request != RequestArgs::default() {
         return request::run(client, query, request, format).await;
     }

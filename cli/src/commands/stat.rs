@@ -3,7 +3,7 @@
 mod tables;
 
 pub use tables::StatGrouping;
-pub(super) use tables::latency;
+pub(super) use tables::{egress_table, latency};
 
 use super::watch::WatchArgs;
 use anyhow::Result;
@@ -22,6 +22,7 @@ Examples:
   sealane stat shop/cart --by route     a canary beside its primary
   sealane stat shop/cart --by pod       which pod fails, or is slow
   sealane stat shop/cart --by status
+  sealane stat --by host -n shop        the outside hosts of each workload
   sealane stat --by cluster -o json | jq .rows
 
 The figures cover the last minute, and lag by up to 15 seconds. SUCCESS compares successes with failures: server errors, \
@@ -57,13 +58,16 @@ pub async fn run(client: &StatusClient, args: &StatArgs, format: OutputFormat) -
         args.namespace.as_ref().map(|namespace| format!("&namespace={namespace}")),
         args.cluster.as_ref().map(|cluster| format!("&cluster={cluster}")),
     ];
-    let (by, filters) =
-        (format!("{:?}", args.by).to_lowercase(), String::from_iter(filters.into_iter().flatten()));
+    // The outside hosts come with the rows by service.
+    let by = if args.by == StatGrouping::Host { StatGrouping::Service } else { args.by };
+    let (by, filters) = (format!("{by:?}").to_lowercase(), String::from_iter(filters.into_iter().flatten()));
     let answer: Requests =
         client.get(&format!("requests?by={by}{filters}")).await.map_err(explain_old_server)?;
-    if let Some(service) =
-        args.service.as_ref().filter(|_| answer.rows.is_empty() && answer.unanswered.is_empty())
-    {
+    if args.by == StatGrouping::Host && answer.egress.is_none() {
+        return Err(old_server());
+    }
+    let is_empty = answer.rows.is_empty() && answer.egress.iter().all(|egress| egress.rows.is_empty());
+    if let Some(service) = args.service.as_ref().filter(|_| is_empty && answer.unanswered.is_empty()) {
         check_known(client, service).await?;
     }
     output::print(format, &answer, |answer| tables::text(answer, args.by))
@@ -85,13 +89,14 @@ pub(super) async fn check_known(client: &StatusClient, service: &ServiceKey) -> 
     })
 }
 
+fn old_server() -> anyhow::Error {
+    CommandFailure::Refused("the servers are too old for this command: upgrade them".to_owned()).into()
+}
+
 /// A server that lacks a route of the API is too old for the command.
 pub(super) fn explain_old_server(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
-        Some(CommandFailure::NotFound(message)) if message.starts_with("path not found") => {
-            CommandFailure::Refused("the servers are too old for this command: upgrade them".to_owned())
-                .into()
-        }
+        Some(CommandFailure::NotFound(message)) if message.starts_with("path not found") => old_server(),
         _ => error,
     }
 }

@@ -11,6 +11,12 @@ pub(super) enum TrafficQueryError {
     NoParent(Target),
     #[error("{0} has no TCP port {1}")]
     NoPort(Target, u16),
+    #[error(
+        "{0} is a Service, a pod or an import, so no EgressPolicy applies; write a service as NAMESPACE/NAME"
+    )]
+    NotOutside(String),
+    #[error("no meshed pod matches, and EgressPolicies restrict only meshed pods")]
+    NoMeshedPod,
     #[error("an AccessPolicy cannot be read: {0}")]
     UnreadablePolicy(#[from] serde_json::Error),
     #[error("an AccessPolicy is invalid: {0}")]

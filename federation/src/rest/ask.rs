@@ -18,7 +18,7 @@ use sealane_api as api;
 use sealane_api::ErrorCode;
 use sealane_api::ask::{
     AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestCallFailureReason, TestCallPath,
-    TestedCall,
+    TestConnection, TestedCall,
 };
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::ClusterId;
@@ -238,8 +238,15 @@ fn to_wire(question: Question) -> Result<Asked, NameError> {
                 cluster: cluster.map(|cluster| cluster.to_string()),
                 http_path,
                 proxy: proxy.unwrap_or_default(),
+                host: String::new(),
             })
         }
+        Question::Connect(TestConnection { destination, proxy }) => Asked::Call(pb::Call {
+            host: destination.host(),
+            port: Some(destination.port().into()),
+            proxy,
+            ..pb::Call::default()
+        }),
         Question::Logs(LogQuestion { program, lines }) => Asked::Logs(pb::Logs { program, lines }),
     })
 }
@@ -249,7 +256,7 @@ fn describe_query(kind: &Asked) -> String {
     match kind {
         Asked::Call(call) => {
             let service = call.service.as_ref().map(|s| format!("{}/{}", s.namespace, s.name));
-            format!("call {}", service.unwrap_or_default())
+            format!("call {}", service.as_ref().unwrap_or(&call.host))
         }
         Asked::Logs(logs) => format!("logs of {}", logs.program),
         Asked::Routes(_) | Asked::Tap(_) => "routes".to_owned(),
@@ -324,7 +331,10 @@ mod tests {
         assert_eq!(describe_query(&call), "call shop/pay");
         assert!(matches!(&call, Asked::Call(call) if call.port == Some(80) && call.http_path.is_none()));
         assert_eq!(describe_query(&question(r#"{"logs":{"program":"*","lines":5}}"#).unwrap()), "logs of *");
+        let connect = question(r#"{"connect":{"destination":"API.example:443","proxy":"shop/web-1"}}"#);
+        assert_eq!(describe_query(&connect.unwrap()), "call api.example");
         for bad in [
+            r#"{"connect":{"destination":"api.example","proxy":"shop/web-1"}}"#,
             "",
             "{}",
             r#"{"shell":{}}"#,

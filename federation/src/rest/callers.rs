@@ -1,5 +1,6 @@
 //! What `explain` and `what-if` know about callers from their reports: who they are, and what they have ejected.
 
+use super::ApiErrorResponse;
 use super::routes::AgentAnswer;
 use crate::summaries::CollectedObservations;
 use sealane_api::access::{AccessCheck, AccessReport, CheckedCaller};
@@ -26,6 +27,14 @@ pub(super) fn checked_caller(cluster: &Cluster, name: &str) -> Option<CheckedCal
         cluster: cluster.name.to_string(),
         spiffe_id: id.to_string(),
     })
+}
+
+/// The response to a caller that [`checked_caller`] does not accept.
+pub(super) fn invalid_caller(cluster: &Cluster) -> ApiErrorResponse {
+    let domain = &cluster.trust_domain;
+    ApiErrorResponse::invalid(format!(
+        "caller: must be NAMESPACE/SERVICEACCOUNT, or begin with spiffe://{domain}/"
+    ))
 }
 
 /// One query for each cluster that gets a request.

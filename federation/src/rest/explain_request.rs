@@ -1,7 +1,7 @@
 //! `POST /explain`: which rule takes a request, and why the others do not. The calling cluster's agent answers, because only
 //! it knows that cluster's own routes. The agents of the called clusters then check their AccessPolicies.
 
-use super::callers::{CallerEjections, access_queries, checked_caller, join_access};
+use super::callers::{CallerEjections, access_queries, checked_caller, invalid_caller, join_access};
 use super::cluster::find_cluster;
 use super::routes::{AgentError, ask_each, ask_one, json_body, limited};
 use super::service::{ImporterQuery, key};
@@ -45,17 +45,11 @@ pub(super) async fn explain_request(
         let reading = ReadContext::begin(&serving, &uri).await?;
         (find_cluster(&reading, from.cluster()?)?, reading.state, reading.freshness)
     };
-    let invalid_caller = || {
-        let domain = &cluster.trust_domain;
-        ApiErrorResponse::invalid(format!(
-            "caller: must be NAMESPACE/SERVICEACCOUNT, or begin with spiffe://{domain}/"
-        ))
-    };
     // Released agents refuse a request that has this field.
     let named = request
         .caller
         .take()
-        .map(|name| checked_caller(&cluster, &name).ok_or_else(invalid_caller))
+        .map(|name| checked_caller(&cluster, &name).ok_or_else(|| invalid_caller(&cluster)))
         .transpose()?;
     request.caller_namespace = request.caller_namespace.or_else(|| namespace_of(named.as_ref()?));
     let collected = serving.summaries.collect().await;

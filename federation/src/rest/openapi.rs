@@ -46,6 +46,7 @@ pub(super) struct ConsistentParam {
         explain::explain,
         super::explain_request::explain_request,
         super::explain_url::explain_url,
+        super::egress::explain_egress,
         super::rollout::rollout,
         traffic::traffic,
         super::requests::requests,

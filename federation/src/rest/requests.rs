@@ -41,7 +41,7 @@ pub(super) struct RequestsQuery {
     limit: Option<usize>,
 }
 
-/// Success rates, request rates and latencies for the last minute.
+/// Success rates, request rates and latencies for the last minute, and its connections to outside hosts.
 #[utoipa::path(get, path = "/api/v1/requests", tag = "traffic", params(RequestsQuery, super::openapi::ConsistentParam),
     responses((status = 200, body = Requests), (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn requests(
@@ -70,13 +70,21 @@ pub(super) async fn requests(
     let cluster = query.cluster.map(cluster_or_mesh).transpose()?;
     let unanswered = super::problems::unanswered(&collected);
     let filter = RequestFilter { service, from_service, namespaces, cluster };
+    let by = query.by.unwrap_or_default();
     let computed = reading.compute(move |reading| {
+        let has_egress =
+            matches!(by, RequestGrouping::Service | RequestGrouping::Caller | RequestGrouping::Edge);
+        let callers = collected
+            .recent_summaries(&reading.state)
+            .filter(|(name, _)| filter.cluster.iter().all(|wanted| wanted == *name));
+        let egress =
+            has_egress.then(|| super::egress::traffic(callers, |edge| filter.admits_outside(edge), limit));
         let summaries = collected.requests(&reading.state).collect();
         let all = RequestRows::new(&reading.state, summaries, filter);
-        (all.grouped(query.by.unwrap_or_default(), limit), all.omitted(), all.proxy_errors(), all.ejections())
+        (all.grouped(by, limit), all.omitted(), all.proxy_errors(), all.ejections(), egress)
     });
-    let (((rows, more), omitted, proxy_errors, ejections), freshness) = computed.await?;
-    Ok(ApiJson(Requests { freshness, unanswered, rows, more, omitted, proxy_errors, ejections }))
+    let (((rows, more), omitted, proxy_errors, ejections, egress), freshness) = computed.await?;
+    Ok(ApiJson(Requests { freshness, unanswered, rows, more, omitted, proxy_errors, ejections, egress }))
 }
 
 /// The last hour of one service's requests, its pods, and its routes and policies. The service need not be exported.

@@ -1,10 +1,10 @@
 //! Diagnostic queries that an operator sends to this proxy through its agent: the log tail, test calls and taps.
 //!
 //! Invariant: a query is cheap and changes nothing. Concurrency is limited and each query has a timeout. A test call can
-//! reach only imports, which local applications can call too.
+//! reach only imports and allowed outside hosts, which local applications can call too.
 
 use crate::context::ProxyContext;
-use crate::outbound::test_call::{self, TestCallRequest};
+use crate::outbound::test_call::{self, TestCallRequest, TestHost};
 use crate::telemetry::sinks::tap::TooManyTaps;
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
@@ -12,6 +12,7 @@ use sealane_proto::convert::field;
 use sealane_proto::summary::v1::answer::Kind as Said;
 use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_proto::summary::v1::{Answer, Ask, Call};
+use sealane_route::egress::HostName;
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
@@ -35,6 +36,8 @@ enum QueryError {
          percent-encode other characters, as in %20"
     )]
     Path,
+    #[error("a test connection needs a valid host and a port")]
+    Host,
     #[error(transparent)]
     Tap(#[from] TooManyTaps),
 }
@@ -86,6 +89,15 @@ impl ProxyQueryHandler {
                 tracing::info!(by, lines = asked.lines, "log tail requested");
                 log(number, sealane_log::last(usize::try_from(asked.lines).unwrap_or(usize::MAX)))
             }
+            Some(Asked::Call(call)) if !call.host.is_empty() => {
+                let address = call.host.parse().ok().map(TestHost::Address);
+                let host = address.or_else(|| HostName::parse(&call.host).map(TestHost::Name));
+                let (host, port) =
+                    host.zip(field::optional_port(call.port, "port")?).ok_or(QueryError::Host)?;
+                tracing::info!(by, host = call.host, port, "test connection requested");
+                let hops = test_call::connect_outside(&self.context, host, port).await;
+                vec![Answer { number, more: false, kind: Some(Said::Hops(hops)) }]
+            }
             Some(Asked::Call(call)) => {
                 let request = parse(call)?;
                 tracing::info!(by, service = %request.service, http = request.http_path, "test call requested");
@@ -104,7 +116,7 @@ impl ProxyQueryHandler {
 
 /// Validates a test call request.
 fn parse(call: Call) -> Result<TestCallRequest, QueryError> {
-    let Call { service, port, cluster, http_path, proxy: _ } = call;
+    let Call { service, port, cluster, http_path, proxy: _, host: _ } = call;
     let service = field::required(service, "service")?;
     let port = field::optional_port(port, "port")?;
     let cluster = field::optional_name(cluster.as_deref(), "cluster")?;

@@ -425,7 +425,9 @@ impl<'a> ConnectAttempts<'a> {
         why: &str,
         failure: ConnectFailure,
     ) {
-        eject(context, choice, self.began, why);
+        if self.call.test.is_none() {
+            eject(context, choice, self.began, why);
+        }
         self.record_failure(choice, why, failure);
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a test call follows routes, TrafficPolicies and ejections, but it ejects nothing, and counts as no request.
 
+mod outside;
 mod request;
 mod target;
 mod trace;
@@ -16,6 +17,7 @@ use super::test_observer::{StepFailure, TestCallObserver, TestStep};
 use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
 use crate::identity::{DelegatedCertError, expiry_message};
+pub(crate) use outside::TestHost;
 use sealane_core::name::ServiceKey;
 use sealane_proto::summary::v1::{Hops, TestCallFailureReason};
 use sealane_trust::clock;
@@ -23,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 pub(crate) use target::TestCallRequest;
 use target::TestTarget;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use trace::TestCallTrace;
@@ -45,6 +48,21 @@ enum TestCallerError {
 pub(crate) async fn call(context: &Arc<ProxyContext>, request: &TestCallRequest) -> Hops {
     let mut trace = TestCallTrace::default();
     let result = timeout(TEST_CALL_TIMEOUT, Box::pin(run(context, request, &mut trace))).await;
+    reply(context, trace, result)
+}
+
+/// Makes a test connection to an outside host, and reports its steps.
+pub(crate) async fn connect_outside(context: &ProxyContext, host: TestHost, port: u16) -> Hops {
+    let mut trace = TestCallTrace::default();
+    let result = timeout(TEST_CALL_TIMEOUT, Box::pin(outside::run(context, host, port, &mut trace))).await;
+    reply(context, trace, result)
+}
+
+fn reply(
+    context: &ProxyContext,
+    trace: TestCallTrace,
+    result: Result<Result<(), StepFailure>, Elapsed>,
+) -> Hops {
     let failure = result.map_or_else(|_| Some(timed_out(TestStep::Timeout, TEST_CALL_TIMEOUT)), Result::err);
     trace.into_reply(context.identity.current().spiffe_id.to_string(), failure)
 }

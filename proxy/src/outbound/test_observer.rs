@@ -24,6 +24,9 @@ const MAX_FAILED_CONNECTIONS: usize = 8;
 pub(crate) enum TestStep {
     View,
     Identity,
+    Dns,
+    /// The EgressPolicies.
+    Policy,
     Route,
     Endpoint,
     Connection,

@@ -34,7 +34,9 @@ pub struct EgressRule {
 }
 
 impl EgressRule {
-    pub(super) fn has_port(&self, port: u16) -> bool {
+    /// Whether the rule applies to a port.
+    #[must_use]
+    pub fn has_port(&self, port: u16) -> bool {
         self.ports.is_empty() || self.ports.contains(&port)
     }
 }

@@ -44,7 +44,8 @@ pub(super) async fn run(
         http_path: args.http.clone(),
         proxy: args.proxy.clone(),
     };
-    let TestedCall { proxy, hops, failure_reason, path } = test_call(client, from, call).await?;
+    let TestedCall { proxy, hops, failure_reason, path } =
+        test_call(client, from, &Question::Call(call)).await?;
     let (service, from) = (service.to_string(), from.to_string());
     let requests_query = format!("requests?by=edge&service={service}&cluster={from}");
     let (explained, problems, requests) = tokio::join!(
@@ -90,8 +91,12 @@ pub(super) async fn run(
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn test_call(client: &StatusClient, from: &ClusterName, call: TestCall) -> Result<TestedCall> {
-    for part in client.ask(from.as_str(), &Question::Call(call)).await? {
+pub(super) async fn test_call(
+    client: &StatusClient,
+    from: &ClusterName,
+    question: &Question,
+) -> Result<TestedCall> {
+    for part in client.ask(from.as_str(), question).await? {
         match part {
             AnswerPart::Hops(called) => return Ok(called),
             AnswerPart::Refused(why) => bail!("{from} did not make the call: {why}"),

@@ -1,9 +1,11 @@
 //! `sealane explain` for one request: the rule that takes it, why the others do not, and whether the called pods allow it.
 
 use crate::commands::destination::Destination;
+use crate::commands::destination::DestinationKind::{Outside, Service, Url};
 use crate::commands::shares::{access_table, ejection_line, share_rows};
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
+use sealane_api::egress::{EgressRequest, OutsideTarget};
 use sealane_api::ingress::UrlRequest;
 use sealane_api::routes::{ExplainedRequest, MatchedPort, RequestExplanation, RuleVerdict};
 use sealane_client::output::{self, OutputFormat};
@@ -29,7 +31,7 @@ pub struct RequestArgs {
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// The caller whose access is checked, as NAMESPACE/SERVICEACCOUNT or as a SPIFFE ID [default: the callers of the last
-    /// minute].
+    /// minute; for an outside host, all meshed pods].
     #[arg(long, value_name = "CALLER", conflicts_with = "caller_namespace")]
     caller: Option<String>,
     /// The caller's namespace, which may have consumer routes.
@@ -49,14 +51,29 @@ impl RequestArgs {
         destination: &Destination,
         from: Option<&ClusterName>,
     ) -> Result<(), clap::Error> {
-        let of_services = [
-            ("--path", self.path.is_some()),
-            ("--port", self.port.is_some()),
-            ("--caller", self.caller.is_some()),
-            ("--caller-namespace", self.caller_namespace.is_some()),
-            ("--local", self.local),
-        ];
-        destination.check_options(from, &of_services, &[("--client", self.client.is_some())])
+        destination.check_options(
+            from,
+            &[
+                ("--method", self.method.is_some(), &[Service, Url]),
+                ("--header", !self.header.is_empty(), &[Service, Url]),
+                ("--path", self.path.is_some(), &[Service]),
+                ("--port", self.port.is_some(), &[Service]),
+                ("--caller", self.caller.is_some(), &[Service, Outside]),
+                ("--caller-namespace", self.caller_namespace.is_some(), &[Service, Outside]),
+                ("--local", self.local, &[Service]),
+                ("--client", self.client.is_some(), &[Url]),
+            ],
+        )
+    }
+
+    pub(super) fn for_outside(&self, target: &OutsideTarget, from: &ClusterName) -> EgressRequest {
+        EgressRequest {
+            destination: target.clone(),
+            cluster: from.to_string(),
+            namespace: self.caller_namespace.as_ref().map(ToString::to_string),
+            caller: self.caller.clone(),
+            pod: None,
+        }
     }
 
     pub(super) fn for_url(&self, url: &UrlRequest, cluster: Option<&ClusterName>) -> UrlRequest {

@@ -15,7 +15,11 @@ pub(super) async fn run(client: &StatusClient, request: &UrlRequest, format: Out
     let answer = client.explain_url(request).await.map_err(explain_old_server)?;
     output::print(format, &answer, |answer| text(request, answer))?;
     if answer.gateways.is_empty() {
-        return Err(CommandFailure::NotFound(format!("no Gateway has a listener for {request}")).into());
+        let message = format!(
+            "no Gateway has a listener for {request}. For an outside host, write {}:{}",
+            request.host, request.port
+        );
+        return Err(CommandFailure::NotFound(message).into());
     }
     Ok(())
 }

@@ -1,11 +1,15 @@
 //! The tables that `sealane stat` prints.
 
+use crate::commands::enum_label;
+use sealane_api::egress::{EgressRow, EgressTraffic};
 use sealane_api::requests::{Outcome, RequestRow, Requests};
 use sealane_client::output::{self, or_dash};
 use sealane_core::time::humanize_latency;
 
 /// The most proxy errors that are printed. `-o json` has more.
 const MAX_PRINTED_ERRORS: usize = 10;
+/// The most outside hosts that are printed below the requests.
+const MAX_PRINTED_HOSTS: usize = 10;
 
 /// What a row is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -22,6 +26,8 @@ pub enum StatGrouping {
     Pod,
     /// A service and an HTTP or gRPC status.
     Status,
+    /// A calling workload and a host outside its cluster. With a service, the hosts that its pods connect to.
+    Host,
 }
 
 /// A heading, and the cell of each row.
@@ -57,7 +63,7 @@ fn columns(by: StatGrouping) -> Vec<Column> {
     // Callers retry, and a pod sees only the attempts.
     let [without_retries @ .., _] = FIGURES;
     match by {
-        StatGrouping::Service => with_figures(&[SERVICE]),
+        StatGrouping::Service | StatGrouping::Host => with_figures(&[SERVICE]),
         StatGrouping::Route => with_figures(&[SERVICE, ROUTE, BACKEND]),
         StatGrouping::Caller => with_figures(&[SERVICE, FROM_CLUSTER, CALLER]),
         StatGrouping::Cluster => with_figures(&[FROM_CLUSTER, TO_CLUSTER]),
@@ -78,6 +84,17 @@ fn quantile(us: u64) -> String {
 }
 
 pub(super) fn text(answer: &Requests, by: StatGrouping) -> String {
+    let mut sections = match (by, &answer.egress) {
+        (StatGrouping::Host, Some(egress)) => host_sections(egress),
+        _ => request_sections(answer, by),
+    };
+    sections.extend((!answer.unanswered.is_empty()).then(|| {
+        "some clusters may be missing, because a server did not respond: see `sealane status`".to_owned()
+    }));
+    sections.join("\n\n")
+}
+
+fn request_sections(answer: &Requests, by: StatGrouping) -> Vec<String> {
     let Requests { more, omitted, .. } = *answer;
     let sections = [
         Some(rows(&answer.rows, by)),
@@ -85,11 +102,44 @@ pub(super) fn text(answer: &Requests, by: StatGrouping) -> String {
         (!answer.proxy_errors.is_empty()).then(|| proxy_errors(answer)),
         (!answer.ejections.is_empty()).then(|| ejections(answer)),
         (omitted > 0).then(|| format!("{omitted} requests are in no row, because there are too many edges")),
-        (!answer.unanswered.is_empty()).then(|| {
-            "some clusters may be missing, because a server did not respond: see `sealane status`".to_owned()
-        }),
+        answer.egress.as_ref().and_then(first_hosts),
     ];
-    Vec::from_iter(sections.into_iter().flatten()).join("\n\n")
+    sections.into_iter().flatten().collect()
+}
+
+fn first_hosts(egress: &EgressTraffic) -> Option<String> {
+    let first = egress.rows.chunks(MAX_PRINTED_HOSTS).next()?;
+    let more = if first.len() < egress.rows.len() { " (`--by host` shows more)" } else { "" };
+    Some(format!("Connections to outside hosts{more}:\n{}", egress_table(first)))
+}
+
+fn host_sections(egress: &EgressTraffic) -> Vec<String> {
+    let table = match egress.rows.as_slice() {
+        [] => "no connections to outside hosts in the last minute. Only those of meshed pods are counted"
+            .to_owned(),
+        rows => egress_table(rows),
+    };
+    [table].into_iter().chain(egress.gaps()).collect()
+}
+
+pub(crate) fn egress_table(rows: &[EgressRow]) -> String {
+    let rows = rows.iter().map(|row| {
+        [
+            row.from_cluster.clone(),
+            row.from_workload.clone(),
+            row.destination(),
+            row.protocol.clone(),
+            enum_label(&row.verdict),
+            row.connections.to_string(),
+            row.failures.to_string(),
+            or_dash(row.via.as_ref()),
+            or_dash(row.policy.as_ref()),
+        ]
+    });
+    output::table(
+        ["cluster", "caller", "host", "protocol", "verdict", "connections", "failed", "via", "policy"],
+        rows,
+    )
 }
 
 fn rows(rows: &[RequestRow], by: StatGrouping) -> String {

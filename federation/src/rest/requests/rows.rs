@@ -3,6 +3,7 @@
 use crate::rest::count;
 use crate::rest::pagination::ValueFilter;
 use sealane_api::requests::{EjectionRow, ProxyErrorRow, RequestGrouping, RequestLabels, RequestRow};
+use sealane_core::diagnostics::outside::OutsideEdge;
 use sealane_core::diagnostics::requests::{
     EdgeEnd, RequestCounts, RequestEdge, RequestFlow, RequestRate, RequestSummary, ResponseStatus, flows,
 };
@@ -82,12 +83,25 @@ pub(super) struct RequestFilter {
 impl RequestFilter {
     fn admits(&self, key: &RowKey<'_>) -> bool {
         let services = || key.service.into_iter().chain(key.backend);
-        let caller = || key.from.workload.split_once('/').and_then(|(name, _)| Namespace::parse(name).ok());
         self.service.as_ref().is_none_or(|wanted| services().any(|service| service == wanted))
             && self.from_service.as_ref().is_none_or(|wanted| key.from_service == Some(wanted))
             && self.admits_clusters(key)
             && (services().any(|service| self.namespaces.admits(|| service.namespace.clone()))
-                || caller().is_some_and(|namespace| self.namespaces.admits(|| namespace)))
+                || self.admits_workload(key.from.workload))
+    }
+
+    /// An outside host has no service or namespace, so these filters apply to its caller.
+    pub(super) fn admits_outside(&self, edge: &OutsideEdge) -> bool {
+        self.service
+            .iter()
+            .chain(&self.from_service)
+            .all(|wanted| edge.caller_service.as_ref() == Some(wanted))
+            && (self.namespaces.is_all() || self.admits_workload(&edge.workload))
+    }
+
+    fn admits_workload(&self, workload: &str) -> bool {
+        let namespace = workload.split_once('/').and_then(|(name, _)| Namespace::parse(name).ok());
+        namespace.is_some_and(|namespace| self.namespaces.admits(|| namespace))
     }
 
     fn admits_clusters(&self, key: &RowKey<'_>) -> bool {

@@ -18,6 +18,8 @@ fn step_name(step: TestStep) -> &'static str {
     match step {
         TestStep::View => "view",
         TestStep::Identity => "identity",
+        TestStep::Dns => "dns",
+        TestStep::Policy => "policy",
         TestStep::Route => "route",
         TestStep::Endpoint => "place",
         TestStep::Connection => "connection",

@@ -1,0 +1,162 @@
+//! Applies the EgressPolicies of this cluster's pods to one outside host, with the tables that their proxies get.
+//!
+//! The agent resolves no name, because a pod may get other answers. A verdict that depends on them is conditional.
+
+use super::error::TrafficQueryError;
+use sealane_agent_model::index::ClusterIndex;
+use sealane_api::egress::{EgressCheck, EgressOutcome, EgressReport, EgressRequest, OutsideTarget};
+use sealane_route::access::PolicyMode;
+use sealane_route::egress::{EgressDenial, EgressDestination, EgressPath, EgressTable, MatchedRule};
+use sealane_route::redact::ConfigSharing;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The maximum number of verdicts in an answer.
+const MAX_CHECKS: usize = 200;
+
+pub(super) struct EgressExplainer<'a> {
+    pub(super) index: &'a ClusterIndex,
+    pub(super) on_kubernetes: bool,
+    pub(super) sharing: ConfigSharing,
+}
+
+impl EgressExplainer<'_> {
+    pub(super) fn explain(
+        &self,
+        request: &EgressRequest,
+        recent_callers: &[String],
+    ) -> Result<EgressReport, TrafficQueryError> {
+        if self.is_in_cluster(&request.destination) {
+            return Err(TrafficQueryError::NotOutside(request.destination.host()));
+        }
+        let (mut checks, unmeshed) = self.check_pods(request);
+        if checks.is_empty() {
+            return Err(TrafficQueryError::NoMeshedPod);
+        }
+        checks.sort_by_cached_key(|check| {
+            let recent = recent_callers.iter().position(|caller| *caller == check.caller);
+            (
+                recent.map_or((usize::MAX, None), |at| (at, Some(check.verdict))),
+                check.policies.is_empty(),
+                Reverse(check.verdict),
+            )
+        });
+        let more = checks.split_off(checks.len().min(MAX_CHECKS)).len();
+        let notes = [
+            (more > 0).then(|| format!("{more} more workloads are not shown: name one with --caller")),
+            (unmeshed > 0).then(|| {
+                format!(
+                    "pods that a policy selects, but cannot restrict because they are not meshed: {unmeshed}"
+                )
+            }),
+        ];
+        Ok(EgressReport { checks, notes: notes.into_iter().flatten().collect() })
+    }
+
+    /// One verdict for each workload and set of policies, and the number of selected pods that are not meshed.
+    fn check_pods(&self, request: &EgressRequest) -> (Vec<EgressCheck>, usize) {
+        let (mut verdicts, mut checks, mut unmeshed) = (BTreeMap::new(), BTreeMap::new(), 0);
+        for (key, pod) in self.index.pods.iter() {
+            let Some(account) = &pod.account else { continue };
+            let (caller, name) = (format!("{}/{account}", key.namespace), key.to_string());
+            let filters = [
+                (&request.namespace, key.namespace.as_str()),
+                (&request.caller, &*caller),
+                (&request.pod, &*name),
+            ];
+            if filters.iter().any(|(wanted, own)| wanted.as_ref().is_some_and(|wanted| wanted != own)) {
+                continue;
+            }
+            let selecting = self.index.egress_policies_of(&key.namespace, &pod.labels);
+            if !self.index.is_meshed(key, pod, self.on_kubernetes) {
+                unmeshed += usize::from(!selecting.is_empty());
+                continue;
+            }
+            let policies = Vec::from_iter(selecting.iter().map(|(key, _)| key.to_string()));
+            let check = checks.entry((caller.clone(), policies.clone())).or_insert_with(|| {
+                // A table copies all hosts of its policies, so build each only once.
+                let table = || self.index.egress_from(&key.namespace, &pod.labels);
+                let (verdict, message) = verdicts
+                    .entry(policies.clone())
+                    .or_insert_with(|| predict(&table(), &request.destination, self.sharing))
+                    .clone();
+                EgressCheck { verdict, caller, message, policies, pods: 0, pod: name.clone() }
+            });
+            check.pods += 1;
+            if pod.ready {
+                check.pod = name;
+            }
+        }
+        (checks.into_values().collect(), unmeshed)
+    }
+
+    fn is_in_cluster(&self, target: &OutsideTarget) -> bool {
+        let labels = match target {
+            OutsideTarget::Address(address) => return self.index.is_cluster_address(address.ip()),
+            OutsideTarget::Name(name, _) => Vec::from_iter(name.as_str().split('.')),
+        };
+        let is_service = |labels: &[&str]| {
+            self.index
+                .services
+                .keys()
+                .any(|key| [key.name.as_str(), key.namespace.as_str()].starts_with(labels))
+        };
+        match labels.as_slice() {
+            [.., "svc", "clusterset", "local"] => true,
+            [_, _, "svc", ..] => is_service(&labels[..2]),
+            _ => is_service(&labels),
+        }
+    }
+}
+
+/// The verdict for a client that resolves a name and sends it in TLS or HTTP, or that dials an address and sends no name.
+fn predict(table: &EgressTable, target: &OutsideTarget, sharing: ConfigSharing) -> (EgressOutcome, String) {
+    let (address, names) = match target {
+        OutsideTarget::Name(name, _) => (None, std::slice::from_ref(name)),
+        OutsideTarget::Address(address) => (Some(address.ip()), &[][..]),
+    };
+    let destination =
+        EgressDestination { address, port: target.port(), claimed_name: names.first(), dns_names: names };
+    let (decision, rules) = (table.decide(&destination), table.matching_rules(&destination));
+    let path = match decision.path {
+        Err(by) => {
+            let unless = dns_exception(by, target);
+            let verdict = if unless.is_some() { EgressOutcome::Conditional } else { EgressOutcome::Refused };
+            return (verdict, format!("{by} has no rule for {target}{}", unless.unwrap_or_default()));
+        }
+        Ok(EgressPath::Via(via)) if sharing == ConfigSharing::Details => {
+            let clusters = Vec::from_iter(via.clusters.iter().map(ToString::to_string)).join(", then ");
+            format!(", through the exit {} in {clusters}", via.service)
+        }
+        Ok(EgressPath::Via(via)) => format!(", through the exit {}", via.service),
+        Ok(EgressPath::Resolved) => ", if the client names the host in TLS or HTTP".to_owned(),
+        Ok(EgressPath::Dialled) => String::new(),
+    };
+    let allowed = (!rules.is_empty())
+        .then(|| format!("allowed by {}{path}", Vec::from_iter(rules.iter().map(rule_name)).join(" and ")));
+    let Some(by) = decision.audited else {
+        return (EgressOutcome::Allowed, allowed.unwrap_or_else(|| "no EgressPolicy applies".to_owned()));
+    };
+    let audited =
+        format!("{by} (Audit) has no rule for {target}{}", dns_exception(by, target).unwrap_or_default());
+    (EgressOutcome::Audited, Vec::from_iter([audited].into_iter().chain(allowed)).join("; "))
+}
+
+fn rule_name(rule: &MatchedRule<'_>) -> String {
+    let mode = if rule.policy.mode == PolicyMode::Audit { " (Audit)" } else { "" };
+    format!("EgressPolicy {} rules[{}]{mode}", rule.policy.name, rule.index)
+}
+
+/// How a DNS answer could make these policies allow the target after all.
+fn dns_exception(denial: EgressDenial<'_>, target: &OutsideTarget) -> Option<&'static str> {
+    let mut rules =
+        denial.policies.iter().flat_map(|policy| &policy.rules).filter(|rule| rule.has_port(target.port()));
+    match target {
+        OutsideTarget::Name(..) => rules
+            .any(|rule| !rule.addresses.is_empty())
+            .then_some(", unless the name resolves to one of its addresses"),
+        OutsideTarget::Address(_) => rules
+            .any(|rule| rule.is_tcp && !rule.hosts.is_empty())
+            .then_some(", unless one of its TCP hosts resolves to this address"),
+    }
+}
