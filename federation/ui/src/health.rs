@@ -1,6 +1,7 @@
 //! The health of requests and services, which decides their colour and order on every page. Pure.
 
 use crate::components::HealthLevel;
+use sealane_api::egress::{EgressOutcome, EgressRow};
 use sealane_api::requests::{RequestRow, RequestStats};
 use sealane_api::{Problem, Service, Severity};
 use sealane_diagnostics::problem::{ProblemSeverity, error_rate_severity, is_ingress_workload};
@@ -75,6 +76,34 @@ impl RequestTotals {
 
     pub(crate) fn level(&self) -> HealthLevel {
         self.failure_level().min(self.refusal_level())
+    }
+}
+
+/// The sum of some connections to outside hosts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct EgressTotals {
+    pub(crate) connections: u64,
+    failures: u64,
+    /// The strictest verdict; `None` without rows.
+    pub(crate) verdict: Option<EgressOutcome>,
+}
+
+impl EgressTotals {
+    pub(crate) fn add(&mut self, row: &EgressRow) {
+        self.connections = self.connections.saturating_add(row.connections);
+        self.failures = self.failures.saturating_add(row.failures);
+        self.verdict = self.verdict.into_iter().chain([row.verdict]).min();
+    }
+
+    /// The worst that happened to the connections. The proxy sees too little of a host to call it healthy.
+    pub(crate) fn fault(&self) -> Option<ServiceHealth<'static>> {
+        let (level, label) = match (share_level(self.failures, self.connections), self.verdict?) {
+            (level, _) if level < HealthLevel::Good => (level, "failing"),
+            (_, EgressOutcome::Refused) => (HealthLevel::Warning, "refused"),
+            (_, EgressOutcome::Audited) => (HealthLevel::Notice, "audited"),
+            _ => return None,
+        };
+        Some(ServiceHealth { level, label, caused_by: None })
     }
 }
 

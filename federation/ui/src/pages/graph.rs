@@ -5,6 +5,7 @@ mod model;
 mod params;
 mod svg;
 
+use super::egress;
 use super::requests::{edge_table, gaps};
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{HealthLevel, query, status_badge, text_field, trimmed_param};
@@ -64,7 +65,8 @@ fn render(
     params: &GraphPageParams,
 ) -> Markup {
     let selection = params.selection();
-    let graph = ServiceGraph::of(&edges.rows, &problems.problems, &selection);
+    let outside = edges.egress.as_ref().map_or(&[][..], |egress| &egress.rows);
+    let graph = ServiceGraph::of(&edges.rows, outside, &problems.problems, &selection);
     let has_match = graph.nodes.values().flat_map(|node| &node.members).any(|key| selection.matches(key));
     html! {
         .graph-view {
@@ -74,7 +76,8 @@ fn render(
             @if graph.nodes.is_empty() {
                 p {
                     "No requests " @if selection.focus.is_some() { "from or to the focused service " }
-                    "in the last minute. The graph shows the HTTP and gRPC requests that cross a sidecar or a gateway."
+                    "in the last minute. The graph shows the HTTP and gRPC requests that cross a sidecar or a gateway, "
+                    "and the connections of meshed pods to outside hosts."
                 }
             } @else {
                 figure.graph { (GraphFigure { graph: &graph, services, params }.render()) (legend()) }
@@ -82,6 +85,9 @@ fn render(
         }
         @if !graph.rows.is_empty() {
             details #edges { summary { "The edges as a table" } (edge_table(graph.rows.iter().copied(), MAX_TABLE_ROWS)) }
+        }
+        @if !graph.egress_rows.is_empty() {
+            details #outside { summary { "The outside hosts as a table" } (egress::table(graph.egress_rows.iter().copied(), MAX_TABLE_ROWS)) }
         }
     }
 }
@@ -120,7 +126,7 @@ fn legend() -> Markup {
             }
             span { "Last minute: requests/s · success · p99" }
             span { "Filled: cause. Outlined: affected." }
-            span { "Stacked: namespace. Round: client. Dashed: plaintext." }
+            span { "Stacked: namespace. Round: client. Dotted: outside host. Dashed: plaintext." }
             span.zoom hidden {
                 @for (key, name, text) in [("-", "Zoom out", "−"), ("+", "Zoom in", "+"), ("0", "Fit to window", "Fit")] {
                     button type="button" value=(key) aria-label=(name) title={ (name) " (" (key) ")" } { (text) }

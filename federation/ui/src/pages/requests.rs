@@ -8,6 +8,7 @@ use crate::components::{
 };
 use crate::health::RequestTotals;
 use maud::{Markup, html};
+use sealane_api::egress::EgressTraffic;
 use sealane_api::requests::{RequestLabels, RequestRow, RequestStats, Requests};
 use std::cmp::Reverse;
 
@@ -95,6 +96,7 @@ pub(crate) fn gaps(requests: &Requests) -> Markup {
         @if requests.omitted > 0 {
             p.note { "The figures leave out " (count(requests.omitted as usize, "request")) ", because a proxy or an agent has too many edges." }
         }
+        @for gap in requests.egress.iter().flat_map(EgressTraffic::gaps) { p.note { "Incomplete: " (gap) "." } }
     }
 }
 

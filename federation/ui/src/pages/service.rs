@@ -128,6 +128,7 @@ impl ServicePage {
     /// Whether anything but an export names the service.
     fn is_in_use(&self) -> bool {
         !(self.points.is_empty() && self.traffic.inbound.rows.is_empty() && self.traffic.outbound.is_empty())
+            || self.traffic.inbound.egress.iter().any(|egress| !egress.rows.is_empty())
             || self
                 .objects
                 .as_ref()

@@ -1,11 +1,12 @@
 //! Turns the rows of `/requests?by=edge` into nodes and edges, and applies the focus and the folding. Pure.
 //!
 //! A service is one node, whatever clusters it runs in. A request that a route sends to another backend takes two edges: from
-//! the caller to the dialled service, and from there to the backend.
+//! the caller to the dialled service, and from there to the backend. An outside host is one node for all its ports.
 
 use crate::components::HealthLevel;
-use crate::health::{RequestTotals, ServiceHealth};
+use crate::health::{EgressTotals, RequestTotals, ServiceHealth};
 use sealane_api::Problem;
+use sealane_api::egress::EgressRow;
 use sealane_api::requests::RequestRow;
 use sealane_diagnostics::problem::is_ingress_workload;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +15,18 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_UNFOLDED_NODES: usize = 30;
 /// The maximum number of nodes that stay outside their folded namespaces: search matches, and unhealthy services.
 const MAX_PINNED_NODES: usize = 16;
+/// More outside hosts are folded, however small the rest of the graph is.
+const MAX_UNFOLDED_HOSTS: usize = 10;
+/// The outside hosts fold like a namespace of this name, which no real namespace can have.
+const OUTSIDE_GROUP: &str = "outside hosts";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NodeKind {
     Service,
     /// A caller whose pods belong to no service.
     Workload,
+    /// A host outside the clusters.
+    Host,
     /// A folded namespace.
     Namespace,
 }
@@ -36,6 +43,9 @@ impl<'a> NodeKey<'a> {
     }
 
     fn namespace(self) -> &'a str {
+        if self.kind == NodeKind::Host {
+            return OUTSIDE_GROUP;
+        }
         self.name.split_once('/').map_or(self.name, |(namespace, _)| namespace)
     }
 }
@@ -45,6 +55,8 @@ pub(super) struct GraphNode<'a> {
     /// The requests that it got.
     pub(super) inbound: RequestTotals,
     pub(super) outbound: RequestTotals,
+    /// The connections that an outside host got, or that any other node opened to outside hosts.
+    pub(super) egress: EgressTotals,
     /// The clusters that it runs in, with the requests that it got there.
     pub(super) clusters: BTreeMap<&'a str, RequestTotals>,
     /// The services and workloads that it stands for: one, unless it is a namespace.
@@ -58,6 +70,14 @@ pub(super) struct GraphEdge {
     pub(super) totals: RequestTotals,
     /// How many of the requests a route sent from the dialled service to this backend.
     pub(super) routed: u64,
+    /// An edge to an outside host has connections instead of requests.
+    pub(super) egress: EgressTotals,
+}
+
+impl GraphEdge {
+    pub(super) fn level(&self) -> HealthLevel {
+        self.egress.fault().map_or_else(|| self.totals.level(), |fault| fault.level)
+    }
 }
 
 /// Which namespaces are folded.
@@ -101,25 +121,31 @@ pub(super) struct ServiceGraph<'a> {
     pub(super) edges: BTreeMap<[NodeKey<'a>; 2], GraphEdge>,
     /// The rows that the edges sum up.
     pub(super) rows: Vec<&'a RequestRow>,
+    pub(super) egress_rows: Vec<&'a EgressRow>,
 }
 
 impl<'a> ServiceGraph<'a> {
     pub(super) fn of(
         rows: &'a [RequestRow],
+        outside: &'a [EgressRow],
         problems: &'a [Problem],
         selection: &GraphSelection<'_>,
     ) -> Self {
         let paths = request_paths(rows);
-        let mut whole = Self::sum(&paths, Some);
-        for (key, node) in whole.nodes.iter_mut().filter(|(key, _)| key.kind == NodeKind::Service) {
-            node.health = Some(ServiceHealth::of(key.name, None, &node.inbound, problems));
+        let mut whole = Self::sum(&paths, outside, Some);
+        for (key, node) in &mut whole.nodes {
+            node.health = match key.kind {
+                NodeKind::Service => Some(ServiceHealth::of(key.name, None, &node.inbound, problems)),
+                NodeKind::Host => node.egress.fault(),
+                NodeKind::Workload | NodeKind::Namespace => None,
+            };
         }
         let visible = match selection.focus {
             Some(focus) => whole.connected(focus),
             None => whole.nodes.keys().copied().collect(),
         };
         let drawn_as = whole.fold(&visible, selection);
-        let mut graph = Self::sum(&paths, |key| drawn_as.get(&key).copied());
+        let mut graph = Self::sum(&paths, outside, |key| drawn_as.get(&key).copied());
         for node in graph.nodes.values_mut() {
             node.health =
                 node.members.iter().filter_map(|key| whole.nodes[key].health).min_by_key(ServiceHealth::rank);
@@ -129,7 +155,11 @@ impl<'a> ServiceGraph<'a> {
 
     /// Adds the paths up. `drawn_as` names the node that stands for a service or workload, or hides it. A node's figures
     /// include the requests of hidden callers.
-    fn sum(paths: &[RequestPath<'a>], drawn_as: impl Fn(NodeKey<'a>) -> Option<NodeKey<'a>>) -> Self {
+    fn sum(
+        paths: &[RequestPath<'a>],
+        outside: &'a [EgressRow],
+        drawn_as: impl Fn(NodeKey<'a>) -> Option<NodeKey<'a>>,
+    ) -> Self {
         let mut graph = ServiceGraph::default();
         for RequestPath { row, nodes } in paths {
             let [caller, dialled, backend] = nodes.map(|key| {
@@ -156,7 +186,27 @@ impl<'a> ServiceGraph<'a> {
             }
             graph.rows.extend(caller.and(dialled).map(|_| *row));
         }
+        outside.iter().for_each(|row| graph.add_egress(row, &drawn_as));
         graph
+    }
+
+    fn add_egress(&mut self, row: &'a EgressRow, drawn_as: &impl Fn(NodeKey<'a>) -> Option<NodeKey<'a>>) {
+        let workload = NodeKey { name: &row.from_workload, kind: NodeKind::Workload };
+        let caller = row.from_service.as_deref().map_or(workload, NodeKey::service);
+        let ends = [caller, NodeKey { name: &row.host, kind: NodeKind::Host }].map(|key| {
+            let drawn = drawn_as(key)?;
+            let node = self.nodes.entry(drawn).or_default();
+            node.members.insert(key);
+            node.egress.add(row);
+            if key == caller {
+                node.clusters.entry(&row.from_cluster).or_default();
+            }
+            Some(drawn)
+        });
+        if let [Some(from), Some(to)] = ends {
+            self.edges.entry([from, to]).or_default().egress.add(row);
+            self.egress_rows.push(row);
+        }
     }
 
     /// The nodes with this name, their direct and indirect callers, and their direct and indirect dependencies.
@@ -187,16 +237,19 @@ impl<'a> ServiceGraph<'a> {
             namespaces.entry(key.namespace()).or_default().push(*key);
         }
         namespaces.retain(|_, members| members.len() > 1);
-        let folds = match selection.fold {
+        let hosts = visible.iter().filter(|key| key.kind == NodeKind::Host).count();
+        let has_several = namespaces.keys().filter(|name| **name != OUTSIDE_GROUP).count() > 1;
+        let folds = |name: &str| match selection.fold {
+            FoldMode::Auto if name == OUTSIDE_GROUP => hosts > MAX_UNFOLDED_HOSTS,
             FoldMode::Auto => {
-                visible.len() > MAX_UNFOLDED_NODES && (namespaces.len() > 1 || selection.focus.is_some())
+                visible.len() - hosts > MAX_UNFOLDED_NODES && (has_several || selection.focus.is_some())
             }
             FoldMode::All => true,
             FoldMode::None => false,
         };
         let mut drawn_as = BTreeMap::from_iter(visible.iter().map(|key| (*key, *key)));
         for (name, members) in
-            namespaces.into_iter().filter(|(name, _)| folds && !selection.open.contains(name))
+            namespaces.into_iter().filter(|(name, _)| folds(name) && !selection.open.contains(name))
         {
             drawn_as
                 .extend(members.into_iter().map(|key| (key, NodeKey { name, kind: NodeKind::Namespace })));
@@ -218,9 +271,11 @@ impl<'a> ServiceGraph<'a> {
         };
         let mut pinned = Vec::from_iter(visible.iter().copied());
         pinned.retain(|key| {
-            neighbours.contains(key) || selection.matches(key) || rank(key).0 < HealthLevel::Good
+            neighbours.contains(key) || selection.matches(key) || rank(key).0 <= HealthLevel::Warning
         });
-        pinned.sort_by_key(|key| (!is_focus(key), !selection.matches(key), rank(key)));
+        pinned.sort_by_key(|key| {
+            (!is_focus(key), !selection.matches(key), key.kind == NodeKind::Host, rank(key))
+        });
         pinned.into_iter().take(MAX_PINNED_NODES).collect()
     }
 }
@@ -273,7 +328,7 @@ mod tests {
     }
 
     fn edges(rows: &[RequestRow], focus: Option<&str>) -> Vec<String> {
-        let graph = ServiceGraph::of(rows, &[], &GraphSelection { focus, ..Default::default() });
+        let graph = ServiceGraph::of(rows, &[], &[], &GraphSelection { focus, ..Default::default() });
         graph
             .edges
             .iter()
@@ -297,7 +352,7 @@ mod tests {
         let mut rows = Vec::from_iter((1..200).map(|to| row(&name(to / 2), &name(to), &name(to), 100)));
         rows[76].failures = 100;
         let names = |selection| {
-            Vec::from_iter(ServiceGraph::of(&rows, &[], &selection).nodes.keys().map(|key| key.name))
+            Vec::from_iter(ServiceGraph::of(&rows, &[], &[], &selection).nodes.keys().map(|key| key.name))
         };
         assert_eq!(
             names(GraphSelection { search: "s123".to_owned(), ..Default::default() }),

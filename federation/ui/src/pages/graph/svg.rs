@@ -4,7 +4,7 @@ use super::layout::{GraphLayout, LayoutStyle, Link, Point};
 use super::model::{GraphEdge, GraphNode, NodeKey, NodeKind, ServiceGraph};
 use super::params::GraphPageParams;
 use crate::components::{HealthLevel, count, percent, service_url};
-use crate::health::RequestTotals;
+use crate::health::{EgressTotals, RequestTotals};
 use crate::pages::requests::{latency, success};
 use maud::{Markup, html};
 use sealane_api::requests::RequestRow;
@@ -49,11 +49,11 @@ impl GraphFigure<'_> {
     fn edges(&self, layout: &GraphLayout, links: &[Link]) -> Markup {
         // Failing edges get their labels first, and are drawn last, on top.
         let mut edges = Vec::from_iter(self.graph.edges.iter().zip(links).zip(&layout.paths));
-        edges.sort_by_key(|(((_, edge), _), _)| edge.totals.level());
+        edges.sort_by_key(|(((_, edge), _), _)| edge.level());
         let (mut taken, mut lines, mut labels) = (Vec::<Point>::new(), Vec::new(), Vec::new());
         for ((([from, to], edge), link), path) in edges {
             let &[.., before, end] = path.as_slice() else { continue };
-            let (totals, level) = (&edge.totals, edge.totals.level());
+            let (totals, level) = (&edge.totals, edge.level());
             let group = |content: Markup| {
                 html! {
                     g class={ "edge " (level.class()) } data-ends={ "n" (link.from) " n" (link.to) } { (content) }
@@ -61,7 +61,7 @@ impl GraphFigure<'_> {
             };
             let base = end.x + if end.x > before.x { -8.0 } else { 8.0 };
             lines.push(group(html! {
-                title { (from.name) " → " (to.name) ": " (summary(totals)) @if totals.has_plaintext { ", plaintext" } }
+                title { (from.name) " → " (to.name) ": " (egress_summary(&edge.egress).unwrap_or_else(|| summary(totals))) @if totals.has_plaintext { ", plaintext" } }
                 path.plaintext[totals.has_plaintext] d=(curve(path, base))
                     stroke-width=(format!("{:.1}", 1.0 + (totals.per_second + 1.0).log10().min(4.0) / 2.0)) {}
                 polygon points=(format!("{},{} {base},{} {base},{}", end.x, end.y, end.y - 4.0, end.y + 4.0)) {}
@@ -84,6 +84,9 @@ impl GraphFigure<'_> {
     }
 
     fn edge_label(&self, from: &NodeKey<'_>, edge: &GraphEdge) -> String {
+        if edge.egress.verdict.is_some() {
+            return format!("{} conn.", edge.egress.connections);
+        }
         if edge.routed == edge.totals.requests && from.kind == NodeKind::Service {
             return format!("{:.0}% of split", 100.0 * self.graph.nodes[from].inbound.share(edge.routed));
         }
@@ -99,6 +102,7 @@ impl GraphFigure<'_> {
         let (class, url, radius) = match key.kind {
             NodeKind::Service => ("service", service_url(key.name), 6.0),
             NodeKind::Workload => ("workload", focus_url.clone(), size.y.min(40.0) / 2.0),
+            NodeKind::Host => ("host", focus_url.clone(), 0.0),
             NodeKind::Namespace => ("namespace", self.params.toggle_url(key.name), 6.0),
         };
         let name = match key.kind {
@@ -134,7 +138,10 @@ impl GraphFigure<'_> {
     fn figures(&self, key: &NodeKey<'_>, node: &GraphNode<'_>) -> Markup {
         let (totals, stats) = (&node.inbound, node.inbound.stats());
         if totals.requests == 0 {
-            return html! { "sends " (node.outbound.stats().rate_text()) " requests/s" };
+            return match egress_summary(&node.egress).filter(|_| node.outbound.requests == 0) {
+                Some(connections) => html! { (connections) },
+                None => html! { "sends " (node.outbound.stats().rate_text()) " requests/s" },
+            };
         }
         let row = self.services.iter().find(|row| row.labels.service.as_deref() == Some(key.name));
         html! {
@@ -183,6 +190,11 @@ fn summary(totals: &RequestTotals) -> String {
         success(totals),
         percent(stats.refused_rate)
     )
+}
+
+fn egress_summary(totals: &EgressTotals) -> Option<String> {
+    let fault = totals.fault().map(|fault| format!(" · {}", fault.label)).unwrap_or_default();
+    totals.verdict.map(|_| count(totals.connections as usize, "connection") + &fault)
 }
 
 /// A smooth SVG path through the points, which ends at the base of the arrowhead.

@@ -6,6 +6,7 @@ use crate::components::{
     status_badge, tile,
 };
 use crate::health::RequestTotals;
+use crate::pages::egress;
 use crate::pages::requests::{self, latency};
 use maud::{Markup, html};
 use sealane_api::requests::{EjectionRow, Outcome, RequestRow, Requests};
@@ -83,6 +84,9 @@ impl ServiceTraffic {
             .columns {
                 @if !self.inbound.rows.is_empty() { (panel("callers", "Callers", requests::edge_table(&self.inbound.rows, MAX_ROWS))) }
                 @if !self.outbound.is_empty() { (panel("dependencies", "Dependencies", requests::edge_table(&self.outbound, MAX_ROWS))) }
+            }
+            @if let Some(outside) = self.inbound.egress.as_ref().filter(|it| !it.rows.is_empty()) {
+                (panel("outside", "Outside hosts", egress::table(&outside.rows, MAX_ROWS)))
             }
         }
     }
