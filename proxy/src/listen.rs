@@ -3,6 +3,7 @@
 pub(crate) mod app_health;
 pub(crate) mod conn_limit;
 pub(crate) mod original_dst;
+pub(crate) mod plaintext_upstream;
 pub(crate) mod port_listeners;
 pub(crate) mod proxy_protocol;
 

@@ -26,6 +26,7 @@ use crate::io::poll_on_wake::until;
 use crate::io::relay::final_flush::CloseKind;
 use crate::io::relay::wait_client_reset;
 use crate::io::tcp_stream::PeerStream;
+use crate::listen::plaintext_upstream::PlaintextUpstream;
 use crate::supervisor::ProbeProtocol;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, POLICY_REVOKED, RevocationReason};
@@ -48,7 +49,6 @@ use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use upstream::AppStream;
 
 /// A draining proxy closes a connection that has been idle for this long. It exceeds the idle timeout of the callers' HTTP/1
 /// pools, so that the close meets no request.
@@ -248,14 +248,14 @@ impl HttpHandler {
             ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
             ClientProtocol::Opaque if !client.allows_opaque(&first_bytes) => RequestsEnd::NotHttp,
             ClientProtocol::Opaque => {
-                let mut application = Box::new(AppStream::new(dialled));
+                let mut application = Box::new(PlaintextUpstream::new(dialled, None));
                 match application.write_all(&first_bytes).await {
                     Ok(()) => RequestsEnd::Upgrade(application),
                     Err(error) => RequestsEnd::Reset(ResetReason::ApplicationBroken(error)),
                 }
             }
             ClientProtocol::Http1 => {
-                let application = Box::new(AppStream::new(dialled));
+                let application = Box::new(PlaintextUpstream::new(dialled, None));
                 match http1::serve_pinned(&mut caller, first_bytes, limits, application, filters, dispatch)
                     .await
                 {

@@ -38,7 +38,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The minimum size of the messages with which a client continues an mTLS handshake, not counting a bare change_cipher_spec.
-const MIN_HANDSHAKE_BYTES: u64 = 64;
+const MIN_HANDSHAKE_BYTES: usize = 64;
 /// The bytes that a direction copies before it takes a pipe.
 const COPY_BEFORE_SPLICE_BYTES: u64 = 64 * 1024;
 /// Chunks of at least this size are worth splicing: the payload of a full TLS record.
@@ -194,8 +194,19 @@ impl Drop for PipeLoan<'_> {
     }
 }
 
-/// Forwards bytes both ways until both directions have ended. `traffic.sent` counts from `near` to `far`. `on_progress` is
-/// called once `near` has sent more than a few bytes. Both sockets must be non-blocking and not registered with a reactor
+/// An observer for [`splice_bidirectional`] that calls `notify` once `near` has sent more than a few bytes.
+pub(crate) fn progress_observer(notify: impl FnOnce()) -> impl FnMut(&[u8]) {
+    let (mut notify, mut missing) = (Some(notify), MIN_HANDSHAKE_BYTES);
+    move |bytes: &[u8]| {
+        missing = missing.saturating_sub(bytes.len());
+        if let Some(notify) = notify.take_if(|_| missing == 0) {
+            notify();
+        }
+    }
+}
+
+/// Forwards bytes both ways until both directions have ended. `traffic.sent` counts from `near` to `far`. `observer` sees
+/// at least the first 64 KiB from `near`, after they were forwarded. Both sockets must be non-blocking and not registered with a reactor
 /// ([`TcpStream::into_std`]).
 ///
 /// If one socket died after a graceful close, the other is reset on drop, so that the proxy behind it frees its side too.
@@ -209,7 +220,7 @@ pub(crate) async fn splice_bidirectional(
     far: &TcpStream,
     traffic: &ByteCounters,
     pipes: &PipePool,
-    on_progress: impl FnOnce() + Send,
+    observer: impl FnMut(&[u8]) + Send,
 ) -> io::Result<()> {
     for socket in [near, far] {
         // Receive TCP urgent data inline, or the urgent byte would be lost.
@@ -223,7 +234,7 @@ pub(crate) async fn splice_bidirectional(
         traffic,
         CountDirection::Sent,
         pipes,
-        on_progress
+        observer
     )));
     let received = pin!(poll_on_wake(splice_direction(
         SpliceSource::of(far),
@@ -231,7 +242,7 @@ pub(crate) async fn splice_bidirectional(
         traffic,
         CountDirection::Received,
         pipes,
-        || ()
+        |_| ()
     )));
     half_close::run([SpliceHalf::new(near, sent), SpliceHalf::new(far, received)], traffic).await
 }
@@ -250,9 +261,8 @@ async fn splice_direction(
     traffic: &ByteCounters,
     direction: CountDirection,
     pipes: &PipePool,
-    on_progress: impl FnOnce(),
+    mut observer: impl FnMut(&[u8]),
 ) -> Result<(), CopyError> {
-    let mut on_progress = Some(on_progress);
     let count = |n: usize| match direction {
         CountDirection::Sent => traffic.sent(n),
         CountDirection::Received => traffic.received(n),
@@ -282,11 +292,7 @@ async fn splice_direction(
         }
         to.write_all(&buffer[..n]).await.map_err(CopyError::Write)?;
         moved += n as u64;
-        if moved >= MIN_HANDSHAKE_BYTES
-            && let Some(on_progress) = on_progress.take()
-        {
-            on_progress();
-        }
+        observer(&buffer[..n]);
         (large, was_empty) = (n >= MIN_SPLICE_CHUNK_BYTES, false);
         streak = 0;
         count(n);

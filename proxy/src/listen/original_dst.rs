@@ -1,12 +1,16 @@
 //! The original destination of a redirected connection (`SO_ORIGINAL_DST`), and the passthrough to it.
 
 use crate::context::ProxyContext;
+use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::poll_on_wake::until;
+use crate::io::relay::wait_client_reset;
 use crate::io::splice::splice_bidirectional;
+use crate::io::tcp_stream::PooledBuffer;
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
 use crate::tls::client::connect;
 use socket2::SockRef;
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
@@ -29,52 +33,64 @@ pub(crate) fn forward_plain(
     to: SocketAddr,
     connection: ConnectionGuard,
 ) -> impl Future<Output = ()> {
-    forward_plain_with(context, stream, to, connection, move || async move {
-        match context.preconnects.take(to) {
-            Some(far) => Ok(far),
-            None => connect(to, context.mark).await,
-        }
-    })
+    forward_plain_with(context, stream, to, connection, move || connect_original(context, to))
+}
+
+/// Takes the connection that was opened for the client's SYN, or opens one.
+pub(crate) async fn connect_original(context: &ProxyContext, to: SocketAddr) -> io::Result<TcpStream> {
+    match context.preconnects.take(to) {
+        Some(far) => Ok(far),
+        None => connect(to, context.mark).await,
+    }
 }
 
 /// Like [`forward_plain`], but `dial` opens the connection.
-pub(crate) async fn forward_plain_with<F: Future<Output = std::io::Result<TcpStream>>>(
+pub(crate) async fn forward_plain_with<F: Future<Output = io::Result<TcpStream>>>(
     context: &ProxyContext,
     stream: TcpStream,
     to: SocketAddr,
     connection: ConnectionGuard,
     dial: impl FnOnce() -> F,
 ) {
+    let result = splice_plain(context, stream, to, &connection, dial, |_| ()).await;
+    record_end(connection, &result);
+}
+
+/// Dials and forwards, but leaves [`record_end`] to the caller. `observer` sees the client's first bytes, even if the dial fails.
+pub(crate) async fn splice_plain<F: Future<Output = io::Result<TcpStream>>>(
+    context: &ProxyContext,
+    stream: TcpStream,
+    to: SocketAddr,
+    connection: &ConnectionGuard,
+    dial: impl FnOnce() -> F,
+    mut observer: impl FnMut(&[u8]) + Send,
+) -> io::Result<()> {
     connection.update(|info| {
         info.upstream = Some(to.to_string());
         info.route = Some(ConnectionPath::Direct);
     });
-    let far = match until(dial(), crate::io::relay::wait_client_reset(&stream)).await {
-        Ok(Ok(far)) => far,
-        Err(why) => return connection.end(ConnectionResult::Failed, why),
-        Ok(Err(error)) => {
-            crate::io::linger::reset_on_drop(&stream);
-            return connection.end(ConnectionResult::Failed, crate::tls::error_text(&error));
-        }
-    };
-    let (near, far) = match (stream.into_std(), far.into_std()) {
-        (Ok(near), Ok(far)) => (near, far),
-        (Err(error), _) | (_, Err(error)) => {
-            return connection.end(ConnectionResult::Failed, crate::tls::error_text(&error));
-        }
-    };
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, || ());
-    let ended = connection.or_revoked(std::future::pending());
-    match until(passing, ended).await.unwrap_or_else(Err) {
-        Ok(()) => {
-            // Both ends are applications: neither gets a reset after a graceful close.
-            [&near, &far].into_iter().for_each(crate::io::linger::end_on_drop);
-            connection.end(ConnectionResult::Closed, "");
-        }
-        Err(error) => {
-            crate::io::linger::reset_on_drop(&near);
-            crate::io::linger::reset_on_drop(&far);
-            connection.end(ConnectionResult::Failed, crate::tls::error_text(&error));
-        }
+    let far =
+        until(dial(), wait_client_reset(&stream)).await.map_err(io::Error::other)?.inspect_err(|_| {
+            reset_on_drop(&stream);
+            let mut buffer = PooledBuffer::take();
+            if let Ok(length) = (&*SockRef::from(&stream)).read(&mut buffer[..]) {
+                observer(&buffer[..length]);
+            }
+        })?;
+    let (near, far) = (stream.into_std()?, far.into_std()?);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, observer);
+    let result = until(passing, connection.or_revoked(std::future::pending())).await.unwrap_or_else(Err);
+    for socket in [&near, &far] {
+        // Both ends are applications: neither gets a reset after a graceful close.
+        if result.is_ok() { end_on_drop(socket) } else { reset_on_drop(socket) }
+    }
+    result
+}
+
+/// Records the result of [`splice_plain`].
+pub(crate) fn record_end(connection: ConnectionGuard, result: &io::Result<()>) {
+    match result {
+        Ok(()) => connection.end(ConnectionResult::Closed, ""),
+        Err(error) => connection.end(ConnectionResult::Failed, crate::tls::error_text(error)),
     }
 }

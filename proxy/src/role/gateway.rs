@@ -260,7 +260,7 @@ async fn splice_to_sidecar(
         }
         // Anyone can replay a ClientHello, so the connection limiter may evict the connection until the caller continues the
         // handshake. The inbound proxy ends a fake handshake within 5 s.
-        let on_progress = || permit.end_handshake();
+        let on_progress = splice::progress_observer(|| permit.end_handshake());
         splice::splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, on_progress).await
     };
     let ended = connection.or_revoked(inbound::evicted(context, permit));

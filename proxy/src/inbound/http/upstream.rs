@@ -1,20 +1,14 @@
 //! The connections to the application that carry the requests of one caller connection.
 
 use crate::inbound::app_dialer::AppDialer;
-use crate::io::linger::{end_on_drop, reset_on_drop};
-use crate::io::plaintext::PlaintextStream;
-use crate::io::tcp_stream::{PeerStream, poll_read_filled};
+use crate::listen::plaintext_upstream::PlaintextUpstream;
 use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 /// Opens the application connections of one caller connection, and records their first failure.
@@ -57,7 +51,7 @@ impl AppConnector {
                 .await
                 .map_err(|error| self.record_unreachable(&error))?,
         };
-        Ok(Box::new(AppStream::new(stream)))
+        Ok(Box::new(PlaintextUpstream::new(stream, None)))
     }
 
     fn record_unreachable(&self, error: &io::Error) -> ProxyError {
@@ -82,69 +76,5 @@ impl AppConnector {
     /// Whether a connect has failed.
     pub(super) fn is_unreachable(&self) -> bool {
         self.is_unreachable.load(Ordering::Relaxed)
-    }
-}
-
-/// A connection to the application. Dropping it before its shutdown resets it.
-pub(super) struct AppStream {
-    stream: PlaintextStream,
-}
-
-impl AppStream {
-    pub(super) fn new(stream: TcpStream) -> Self {
-        reset_on_drop(&stream);
-        AppStream { stream: PlaintextStream::new(stream) }
-    }
-}
-
-impl UpstreamStream for AppStream {
-    fn is_accepted(&self) -> bool {
-        true
-    }
-
-    fn refusal(&self) -> Option<ProxyError> {
-        None
-    }
-
-    fn is_reusable(&mut self) -> bool {
-        true
-    }
-
-    fn round_trip(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn poll_blocked(&mut self, _: &mut Context<'_>) {}
-}
-
-impl AsyncBufRead for AppStream {
-    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        Pin::new(&mut self.get_mut().stream).poll_fill_buf(cx)
-    }
-
-    fn consume(mut self: Pin<&mut Self>, length: usize) {
-        Pin::new(&mut self.stream).consume(length);
-    }
-}
-
-impl AsyncRead for AppStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        poll_read_filled(self, cx, into)
-    }
-}
-
-impl AsyncWrite for AppStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
-        self.stream.descriptor().inspect(end_on_drop);
-        Poll::Ready(Ok(()))
     }
 }

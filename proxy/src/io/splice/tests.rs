@@ -22,7 +22,7 @@ async fn only_large_chunks_take_a_pipe() {
     let begin = || {
         begun.fetch_add(1, Ordering::Relaxed);
     };
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, begin);
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, progress_observer(begin));
     let talking = async {
         let mut message = [7u8; 1024];
         server.write_all(&message).await.unwrap();
@@ -61,7 +61,7 @@ async fn copies_while_kernel_grants_only_tiny_pipes() {
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     // Use 8 KiB pipes, the size that the kernel grants once a user exceeds the pipe memory limit.
     let pipes = PipePool::of_size(2, 8 * 1024);
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
     let start = std::time::Instant::now();
     let talking = async {
         stream(&mut client, &mut server, 64 << 20).await;
@@ -96,7 +96,7 @@ async fn small_data_after_bulk_transfer_arrives_at_once() {
     let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
     let talking = async {
         for _ in 0..5 {
             stream(&mut client, &mut server, 24 << 20).await;
@@ -138,7 +138,7 @@ async fn aborted_bulk_transfer_ends_at_once() {
     let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
     let talking = async {
         stream(&mut client, &mut server, 24 << 20).await;
         crate::io::linger::reset_on_drop(&client);
@@ -156,7 +156,7 @@ async fn exchange_medium_messages() {
     let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
     let talking = async {
         for kib in [70, 100, 300, 700, 90, 20, 1] {
             stream(&mut client, &mut server, kib * 1024).await;
@@ -176,7 +176,7 @@ async fn exchange_urgent_data() {
     let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
+    let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
     let talking = async {
         for kib in [0, 1, 100, 24 << 10] {
             stream(&mut client, &mut server, kib * 1024).await;
