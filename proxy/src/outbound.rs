@@ -16,6 +16,7 @@ pub(crate) mod call;
 pub(crate) mod capture;
 mod connect;
 pub(crate) mod connection_route;
+pub(crate) mod egress;
 pub(crate) mod endpoint_watch;
 pub(crate) mod exit;
 mod failure;

@@ -103,7 +103,7 @@ pub(super) fn capture_target(context: &ProxyContext, original: Option<SocketAddr
     } else if mesh.needs_import_lookup(to.ip()) || mesh.may_have_port_mappings(to.ip()) {
         CaptureTarget::Lookup(to)
     } else {
-        CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh)
+        CaptureTarget::Unrouted(to, UnroutedReason::OutsideCluster)
     }
 }
 
@@ -154,10 +154,17 @@ pub(super) async fn local_target(
         }
     };
     if is_routed {
-        (CaptureTarget::Outbound(destination), answer.ok())
-    } else {
-        (CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh), None)
+        return (CaptureTarget::Outbound(destination), answer.ok());
     }
+    let reason = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
+        Some(
+            LocalDestination::Service(_)
+            | LocalDestination::Pod(_)
+            | LocalDestination::Unmeshed { in_cluster: true },
+        ) => UnroutedReason::OutsideMesh,
+        _ => UnroutedReason::OutsideCluster,
+    };
+    (CaptureTarget::Unrouted(to, reason), None)
 }
 
 /// Looks up the target of the mapped port `to`. Unless it leads to a meshed pod, the call goes to `to` unchanged.

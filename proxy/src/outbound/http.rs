@@ -27,7 +27,7 @@ mod upstream;
 pub(crate) use dispatch::OutboundDispatch;
 pub(crate) use filters::TraceContextFilter;
 pub(crate) use gateway_rule::{BackendMetricsCache, GatewayRule};
-pub(crate) use upstream::relay_upgraded;
+pub(crate) use upstream::{connect_to_exit, relay_upgraded};
 
 use super::CONNECTION_LIMIT_MESSAGE;
 use super::call::{DelegatedCaller, client_hash};

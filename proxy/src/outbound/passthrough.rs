@@ -1,6 +1,7 @@
 //! Decides whether a captured connection without a route passes through unchanged, and forwards it. No other code lets a
 //! captured connection bypass the mesh.
 
+use super::egress;
 use super::lookup::LookupError;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
@@ -19,13 +20,15 @@ pub(super) enum UnroutedReason {
     OwnPod,
     /// The address or its port is known not to be in the mesh.
     OutsideMesh,
+    /// The address is no Service, pod or import, so EgressPolicies apply. Only a meshed pod can know that.
+    OutsideCluster,
     /// The address may be in the mesh.
     LookupFailed(LookupError),
 }
 
 fn allows_passthrough(snapshot: &ConfigSnapshot, reason: UnroutedReason) -> bool {
     match reason {
-        UnroutedReason::OwnPod | UnroutedReason::OutsideMesh => true,
+        UnroutedReason::OwnPod | UnroutedReason::OutsideMesh | UnroutedReason::OutsideCluster => true,
         UnroutedReason::LookupFailed(LookupError::NoFallback) => false,
         UnroutedReason::LookupFailed(_) => snapshot.mesh.as_ref().is_none_or(|mesh| !mesh.refuse_unknown),
     }
@@ -40,8 +43,17 @@ pub(super) async fn forward_or_reject(
     reason: UnroutedReason,
 ) {
     let is_refused = !allows_passthrough(&context.current.load(), reason);
+    let is_egress = match reason {
+        UnroutedReason::OwnPod | UnroutedReason::OutsideMesh => false,
+        UnroutedReason::OutsideCluster => true,
+        UnroutedReason::LookupFailed(_) => context.current.load().egress.is_enforced(),
+    };
     if let UnroutedReason::LookupFailed(error) = reason {
-        context.metrics.unresolved_calls.record(to, error, is_refused);
+        context.metrics.unresolved_calls.record(
+            to,
+            error,
+            is_refused || !context.current.load().egress.allows_address(to),
+        );
     }
     if is_refused {
         context.metrics.rejected(RejectReason::UnresolvedDestination);
@@ -50,6 +62,10 @@ pub(super) async fn forward_or_reject(
     if context.is_full(TrafficDirection::Passthrough) {
         context.metrics.rejected(RejectReason::TooManyConnections);
         return reset_on_drop(&stream);
+    }
+    if is_egress && !context.resolver.is_nameserver(to) {
+        // Box the future, so that connections inside the mesh do not need its memory.
+        return Box::pin(egress::serve(&context, stream, from, to)).await;
     }
     let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
     forward_plain(&context, stream, to, connection).await;

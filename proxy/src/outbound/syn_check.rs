@@ -4,6 +4,7 @@
 
 use super::capture::{CaptureTarget, capture_target, local_target};
 use super::connect::NO_ENDPOINTS_MESSAGE;
+use super::egress::decision::OutsideCall;
 use super::passthrough::UnroutedReason;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::{ConfigSnapshot, OutboundPort};
@@ -53,9 +54,16 @@ async fn check(context: &ProxyContext, query: SynQuery) -> SynVerdict {
         },
         target => (target, None),
     };
+    // No packet may leave before the EgressPolicies have decided, and a refused request must get its 403.
+    if let CaptureTarget::Unrouted(to, UnroutedReason::OutsideCluster) = target
+        && context.current.load().egress.is_enforced()
+        && timeout_at(deadline, OutsideCall::new(context, to).keeps_destination(context)).await != Ok(true)
+    {
+        return SynVerdict::Accept;
+    }
     match target {
         CaptureTarget::Outbound(destination) => check_endpoints(context, query, &destination),
-        CaptureTarget::Unrouted(_, UnroutedReason::OutsideMesh)
+        CaptureTarget::Unrouted(_, UnroutedReason::OutsideMesh | UnroutedReason::OutsideCluster)
             if !context.is_full(TrafficDirection::Passthrough) =>
         {
             check_passthrough(context, query, deadline).await

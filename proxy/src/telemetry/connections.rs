@@ -64,6 +64,10 @@ pub(crate) const MESH_REVOKED: RevocationReason =
 pub(crate) const POLICY_REVOKED: RevocationReason =
     RevocationReason::not_allowed("the pod's access policies no longer allow the caller");
 
+/// EgressPolicies refuse the destination, or demand another exit.
+pub(crate) const EGRESS_REVOKED: RevocationReason =
+    RevocationReason::not_allowed("the pod's EgressPolicies no longer allow this connection");
+
 /// The connection is relayed as opaque TCP, and a new policy applies to each request on its port.
 pub(crate) const OPAQUE_REVOKED: RevocationReason =
     RevocationReason::not_allowed("the port has a new access rule or rate limit for requests: reconnect");

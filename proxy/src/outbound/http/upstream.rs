@@ -16,6 +16,7 @@ use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::outbound::CONNECTION_LIMIT_MESSAGE;
 use crate::outbound::call::{CallAffinity, DelegatedCaller, OutboundCall};
 use crate::outbound::connect::{ConnectAttempts, eject, record_success};
+use crate::outbound::exit::ExitTarget;
 use crate::outbound::failure::RelayFailure;
 use crate::outbound::test_observer::TestCallObserver;
 use crate::outbound::upstream::{Upstream, max_session_age};
@@ -51,8 +52,9 @@ pub(super) struct ConnectRequest {
     /// The client whose request needs the connection.
     pub(super) from: SocketAddr,
     pub(super) port: Arc<OutboundPort>,
-    /// The index of the picked target in the port's balancer.
-    pub(super) target: usize,
+    /// The index of the picked target in the port's balancer; `None` picks as for an opaque connection.
+    pub(super) target: Option<usize>,
+    pub(super) exit: Option<ExitTarget>,
     pub(super) affinity_hash: Option<u64>,
     /// Receives the index of the candidate that was reached.
     pub(super) reached: Arc<OnceLock<usize>>,
@@ -146,9 +148,28 @@ async fn current_caller(
 }
 
 /// Connects to the picked endpoint. If it is dead or slow, tries the other candidates as for any connection.
-pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
-    let ConnectRequest { context, service, from, port, target, affinity_hash, reached, delegated, test } =
-        request;
+pub(super) fn connect(
+    request: ConnectRequest,
+) -> impl Future<Output = Result<Box<dyn UpstreamStream>, ProxyError>> {
+    connect_with(request, |_| ())
+}
+
+async fn connect_with(
+    request: ConnectRequest,
+    on_begin: impl FnOnce(&ConnectionGuard),
+) -> Result<Box<dyn UpstreamStream>, ProxyError> {
+    let ConnectRequest {
+        context,
+        service,
+        from,
+        port,
+        target,
+        exit,
+        affinity_hash,
+        reached,
+        delegated,
+        test,
+    } = request;
     if context.is_full(TrafficDirection::Outbound) {
         return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
@@ -157,7 +178,8 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         None => None,
     };
     let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
-    let target = &port.balancer().targets[target];
+    on_begin(&connection);
+    let target = target.map(|target| &port.balancer().targets[target]);
     let client = affinity_hash.map(CallAffinity::by_hash);
     let call = OutboundCall {
         choices: &port.choices,
@@ -165,10 +187,10 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         delegated,
         test: test.as_deref(),
         backend_tls: None,
-        exit: None,
+        exit: exit.as_ref(),
     };
     let mut attempts = ConnectAttempts::new(&call);
-    attempts.preferred = Some((target.choice, target.slot));
+    attempts.preferred = target.map(|target| (target.choice, target.slot));
     let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
         Some((opened, port.choices.iter().position(|other| std::ptr::eq(&**other, choice))?))
     });
@@ -194,8 +216,9 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         supervisor: Some(supervisor),
         wakes: WakeTracker::new(),
         are_timers_running: false,
-        is_picked: index == target.choice
-            && opened.reached.slot.is_none_or(|slot| slot.number() == target.slot),
+        is_picked: target.is_none_or(|target| {
+            index == target.choice && opened.reached.slot.is_none_or(|slot| slot.number() == target.slot)
+        }),
         is_established: opened.upstream.is_accepted(),
         upstream: opened.upstream,
         record: UpstreamRecord {
@@ -216,6 +239,32 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         has_received_eof: false,
         _lease: opened.lease,
     }))
+}
+
+/// Connects to an outside host through the exit `service`. `on_begin` gets the entry in the connection log.
+pub(crate) async fn connect_to_exit(
+    context: Arc<ProxyContext>,
+    from: SocketAddr,
+    service: ServiceKey,
+    port: Arc<OutboundPort>,
+    host: ExitTarget,
+    on_begin: impl FnOnce(&ConnectionGuard),
+) -> Result<Box<dyn UpstreamStream>, ProxyError> {
+    let (target, affinity_hash, reached, delegated, test) = Default::default();
+    let exit = Some(host);
+    let request = ConnectRequest {
+        context,
+        service,
+        from,
+        port,
+        target,
+        exit,
+        affinity_hash,
+        reached,
+        delegated,
+        test,
+    };
+    connect_with(request, on_begin).await
 }
 
 /// Relays a connection as opaque TCP after an upgrade.

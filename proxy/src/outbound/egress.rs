@@ -1,0 +1,215 @@
+//! Connections of a meshed pod to addresses outside its cluster: enforces its EgressPolicies, and reports the hosts.
+//!
+//! Invariant: the proxy waits for a client's bytes only if an enforced policy needs their name, or has refused the connection. All
+//! other connections open at once, and their name is read from the bytes that pass.
+
+pub(crate) mod decision;
+pub(super) mod dial;
+mod http;
+mod report;
+mod sniff;
+
+use super::call::OutboundCall;
+use super::exit::ExitTarget;
+use super::proxy_opaque;
+use crate::context::ProxyContext;
+use crate::io::linger::reset_on_drop;
+use crate::io::poll_on_wake::until;
+use crate::io::relay::ReplayBuffer;
+use crate::listen::original_dst::{connect_original, forward_plain_with, record_end, splice_plain};
+use crate::telemetry::connections::{ConnectionGuard, EGRESS_REVOKED, RevocationSignal};
+use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::telemetry::session_metrics::GaugeGuard;
+use decision::{EgressError, OutsideCall, OutsideRoute};
+use sealane_http::ClientProtocol;
+use sealane_route::egress::Via;
+use sniff::{FirstBytes, SniffedName};
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+/// How long a client may take to name its host. Pools connect long before they send.
+const NAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a refused client may take to show that it speaks HTTP, and so can get a 403.
+const REFUSED_NAME_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client's connection to an outside address.
+struct EgressConnection<'a> {
+    context: &'a Arc<ProxyContext>,
+    from: SocketAddr,
+    call: OutsideCall,
+    /// Subscribed before the first decision, so that no change is missed.
+    policy_changes: watch::Receiver<()>,
+}
+
+/// Serves a captured connection to the outside address `to`.
+pub(super) async fn serve(context: &Arc<ProxyContext>, client: TcpStream, from: SocketAddr, to: SocketAddr) {
+    let policy_changes = context.current.egress_changes();
+    let connection = EgressConnection { context, from, call: OutsideCall::new(context, to), policy_changes };
+    if context.current.load().egress.is_enforced() {
+        // Box the future, so that a pod without a policy does not need its memory.
+        Box::pin(connection.enforce(client)).await;
+    } else {
+        connection.forward_unchanged(client).await;
+    }
+}
+
+impl EgressConnection<'_> {
+    async fn enforce(mut self, mut client: TcpStream) {
+        let context = self.context;
+        // The client counts against the connection limit before it has an entry in the connection log.
+        let active = GaugeGuard::new(context.metrics.active(TrafficDirection::Passthrough));
+        if self.call.keeps_destination(context).await {
+            drop(active);
+            return self.forward_unchanged(client).await;
+        }
+        reset_on_drop(&client);
+        let mut first_bytes = Vec::new();
+        if let Some(limit) = self.name_timeout() {
+            match timeout(limit, sniff::read(&mut client)).await {
+                Ok(Ok(FirstBytes { protocol: ClientProtocol::Opaque, bytes, server_name })) => {
+                    (first_bytes, self.call.claimed_name) = (bytes, server_name);
+                }
+                Ok(Ok(request)) => return Box::pin(http::serve(self, client, request)).await,
+                // Even if the address is allowed, a later name might be one that must use an exit.
+                Ok(Err(_)) | Err(_) => {
+                    return self.refuse(&self.call.route(context).await.err().unwrap_or(EgressError::NoName));
+                }
+            }
+        }
+        let route = self.call.route(context).await;
+        drop(active);
+        match route {
+            Ok(OutsideRoute::Direct(addresses)) => self.forward_direct(client, first_bytes, &addresses).await,
+            Ok(OutsideRoute::Exit { via, target }) => {
+                Box::pin(self.forward_to_exit(client, first_bytes, &via, &target)).await
+            }
+            Err(error) => self.refuse(&error),
+        }
+    }
+
+    /// How long to wait for the client's first bytes; `None` if they do not matter.
+    fn name_timeout(&self) -> Option<Duration> {
+        let (snapshot, destination) = (self.context.current.load(), self.call.destination());
+        if snapshot.egress.needs_name(&destination) {
+            return Some(NAME_TIMEOUT);
+        }
+        snapshot.egress.decide(&destination).path.is_err().then_some(REFUSED_NAME_TIMEOUT)
+    }
+
+    fn refuse(&self, error: &EgressError) {
+        self.call.record_failure(self.context, self.from, error);
+    }
+
+    /// Connects to the dialled address at once, and reports the connection when its name is known.
+    async fn forward_unchanged(mut self, client: TcpStream) {
+        let (context, to) = (self.context, self.call.dialled);
+        let connection = context.connections.begin(TrafficDirection::Passthrough, None, self.from);
+        let (found, name) = oneshot::channel();
+        let observer = sniff::observer(&context.http_limits, found);
+        let result = {
+            let mut forwarding = pin!(splice_plain(
+                context,
+                client,
+                to,
+                &connection,
+                || connect_original(context, to),
+                observer
+            ));
+            let ended = {
+                let mut recording = pin!(self.record_when_named(name, &connection));
+                let ended = until(&mut forwarding, &mut recording).await;
+                if ended.is_ok() {
+                    recording.await;
+                }
+                ended
+            };
+            let Ok(result) = match ended {
+                Ok(result) => Ok(result),
+                Err(()) => until(forwarding, self.revoke_on_change(None, connection.revoked())).await,
+            };
+            result
+        };
+        record_end(connection, &result);
+    }
+
+    async fn record_when_named(
+        &mut self,
+        name: oneshot::Receiver<SniffedName>,
+        connection: &ConnectionGuard,
+    ) {
+        let sniffed = timeout(NAME_TIMEOUT, until(name, self.wait_refused_without_name())).await;
+        if let Ok(Ok(Ok(SniffedName { name, protocol }))) = sniffed {
+            (self.call.claimed_name, self.call.named_by) = (name, protocol);
+        }
+        self.call.resolve_tcp_hosts(self.context).await;
+        self.call.record(self.context, connection, None);
+    }
+
+    /// Waits for policies that refuse the connection whatever its name is.
+    async fn wait_refused_without_name(&self) {
+        let mut changes = self.policy_changes.clone();
+        while changes.changed().await.is_ok() && self.name_timeout() != Some(REFUSED_NAME_TIMEOUT) {}
+    }
+
+    async fn forward_direct(mut self, client: TcpStream, first_bytes: Vec<u8>, addresses: &[SocketAddr]) {
+        let context = self.context;
+        let connection = context.connections.begin(TrafficDirection::Passthrough, None, self.from);
+        self.call.record(context, &connection, None);
+        connection.traffic().sent(first_bytes.len());
+        let (revoked, to) = (connection.revoked(), addresses[0]);
+        let connect = move || async move {
+            let mut upstream = dial::connect_any(context, addresses).await?;
+            upstream.write_all(&first_bytes).await.map(|()| upstream)
+        };
+        let forwarding = forward_plain_with(context, client, to, connection, connect);
+        let Ok(()) = until(forwarding, self.revoke_on_change(None, revoked)).await;
+    }
+
+    async fn forward_to_exit(
+        mut self,
+        mut client: TcpStream,
+        first_bytes: Vec<u8>,
+        via: &Via,
+        target: &ExitTarget,
+    ) {
+        let context = self.context;
+        let port = match dial::exit_port(context, via, target.port) {
+            Ok(port) => port,
+            Err(error) => return self.refuse(&error),
+        };
+        let is_full = context.is_full(TrafficDirection::Outbound);
+        let connection = context.connections.begin(TrafficDirection::Outbound, Some(&via.service), self.from);
+        self.call.record(context, &connection, Some(via));
+        if is_full {
+            return connection.end(ConnectionResult::Refused, super::CONNECTION_LIMIT_MESSAGE);
+        }
+        let call = OutboundCall {
+            choices: &port.choices,
+            client: None,
+            delegated: None,
+            test: None,
+            backend_tls: None,
+            exit: Some(target),
+        };
+        let (revoked, mut replay) = (connection.revoked(), ReplayBuffer::with_first_bytes(first_bytes));
+        let relaying = proxy_opaque(context, &mut client, &mut replay, &call, connection);
+        let Ok(()) = until(relaying, self.revoke_on_change(Some(via), revoked)).await;
+    }
+
+    /// Revokes the connection when changed policies no longer allow it through `exit`.
+    async fn revoke_on_change(&mut self, exit: Option<&Via>, revoked: Arc<RevocationSignal>) -> Infallible {
+        while self.policy_changes.changed().await.is_ok() {
+            if !Box::pin(self.call.is_still_allowed(self.context, exit)).await {
+                revoked.revoke(EGRESS_REVOKED);
+            }
+        }
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,44 @@
+//! The upstreams of an allowed outside connection: the addresses of its host, or the gateways of its exit.
+
+use super::decision::EgressError;
+use crate::config::snapshot::OutboundPort;
+use crate::context::ProxyContext;
+use crate::timeouts::ADDRESS_HEDGE_DELAY;
+use crate::tls::client::connect;
+use sealane_route::egress::Via;
+use sealane_runtime::hedge::{HedgeEvent, HedgedAttempts};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Connects to the first address that accepts. The next attempt begins when one fails or is slow.
+pub(crate) async fn connect_any(context: &ProxyContext, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let (mut attempts, mut untried, mut first_error) = (HedgedAttempts::new(), addresses.iter(), None);
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.start((), ADDRESS_HEDGE_DELAY, connect(*address, context.mark));
+        }
+        match attempts.next().await {
+            HedgeEvent::Finished(_, Ok(stream)) => return Ok(stream),
+            HedgeEvent::Finished(_, Err(error)) => first_error = first_error.or(Some(error)),
+            HedgeEvent::Slow => {}
+            HedgeEvent::Exhausted => {
+                return Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()));
+            }
+        }
+    }
+}
+
+/// The candidates of an exit, only in the clusters that `via` names. Routes and TrafficPolicies of its import do not apply.
+pub(crate) fn exit_port(
+    context: &ProxyContext,
+    via: &Via,
+    port: u16,
+) -> Result<Arc<OutboundPort>, EgressError> {
+    let snapshot = context.current.load();
+    let imported = snapshot.outbound.get(&via.service).and_then(|import| import.ports.get(&port));
+    let view = imported.map(|port| port.of_ordered_clusters(&via.clusters));
+    view.filter(|view| !view.choices.is_empty())
+        .ok_or_else(|| EgressError::NoExit { service: via.service.clone(), port })
+}
