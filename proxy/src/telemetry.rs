@@ -6,6 +6,7 @@ pub(crate) mod connections;
 pub(crate) mod ingress_metrics;
 pub(crate) mod limits;
 pub(crate) mod metrics;
+pub(crate) mod observed_calls;
 pub(crate) mod reject_reason;
 pub(crate) mod requests;
 pub(crate) mod session_metrics;

@@ -376,6 +376,11 @@ impl DiscoveryClient {
         {
             send(requests, Request::UndeclaredHttp(report))?;
         }
+        if self.agent_has(hello::FEATURE_EGRESS)
+            && let Some(report) = self.stats_reporter.as_ref().and_then(StatsReporter::take_calls)
+        {
+            send(requests, Request::Calls(report.to_wire()))?;
+        }
         Ok(())
     }
 
@@ -439,6 +444,8 @@ impl DiscoveryClient {
                 Ok(()) = capture_test_changes.changed(), if has_delta => report.applied = Some(self.report()),
                 () = self.drain.wait_leaving(), if has_delta && !drain_reported => {
                     drain_reported = true;
+                    // The pod of a short Job ends before the next report is due.
+                    stats_timer.reset_immediately();
                     report.applied = Some(self.report());
                 }
                 Ok(()) = after(next_audit_report, audit_changes.changed()), if has_delta => {

@@ -171,6 +171,7 @@ pub(crate) async fn forward_or_reject(
         tap_refused_plaintext(context, to, &why);
         return connection.end(ConnectionResult::Refused, why);
     }
+    connection.established();
     match HttpHandler::of(context, &connection, to, None) {
         // Box the future, so that opaque connections do not need its memory.
         Some(http) => Box::pin(http.serve_plaintext(stream, connection)).await,

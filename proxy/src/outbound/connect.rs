@@ -22,6 +22,7 @@ use crate::timeouts::{CALL_TIMEOUT, CALLER_HEDGE_DELAY, CANDIDATE_TIMEOUT, SILEN
 use crate::tls;
 use crate::tls::client::DialError;
 use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_core::net::sni::ServerName;
 use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::tls::TlsIdentity;
@@ -480,9 +481,13 @@ fn record_upstream(
     reached: &RemotePeer,
 ) {
     connection.update(|info| {
-        let is_mtls = choice.dial.as_ref().is_ok_and(|dial| dial.mtls.is_some());
-        info.sni = is_mtls.then(|| reached.name.clone());
-        info.local = is_mtls.then(|| identity.current().spiffe_id);
+        let mtls = choice.dial.as_ref().ok().and_then(|dial| dial.mtls.as_ref());
+        info.import_port = match mtls.map(|mtls| &mtls.target) {
+            Some(ServerName::Service(target)) => Some((target.service.clone(), target.port)),
+            _ => None,
+        };
+        info.sni = mtls.map(|_| reached.name.clone());
+        info.local = mtls.map(|_| identity.current().spiffe_id);
         info.peer.clone_from(&reached.peer);
         info.cluster = Some(choice.cluster.clone());
         info.upstream = Some(reached.address.to_string());

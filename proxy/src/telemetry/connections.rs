@@ -4,6 +4,7 @@
 //! The identities in a record come from that connection's certificates, never from the configuration.
 
 mod dump;
+mod observed;
 
 use crate::authz::pod_access::PodAccess;
 use crate::io::byte_count::ByteCounters;
@@ -11,10 +12,12 @@ use crate::telemetry::connection_stats::{
     APP_HANG_TIMEOUT_MS, AppHangDetector, ConnectFailure, ConnectionStats, StatsKey,
 };
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, ProxyMetrics, TrafficDirection};
+use crate::telemetry::observed_calls::{CallBuffer, OutsideTarget};
 use crate::telemetry::requests::EdgeRef;
 use dump::ConnectionDump;
 use prometheus_client::metrics::gauge::Gauge;
 use sealane_balance::outcome::Outcome;
+use sealane_core::diagnostics::outside::OutsideCounts;
 use sealane_core::diagnostics::requests::RequestEdge;
 use sealane_core::diagnostics::summary;
 use sealane_core::identity::SpiffeId;
@@ -124,6 +127,10 @@ pub(crate) struct ConnectionInfo {
     pub(crate) route: Option<ConnectionPath>,
     /// The upstream address.
     pub(crate) upstream: Option<String>,
+    /// The import and its port that an outbound connection reached, after any route.
+    pub(crate) import_port: Option<(ServiceKey, u16)>,
+    /// The destination, if it is outside the cluster.
+    pub(crate) outside: Option<Box<OutsideTarget>>,
     /// The local application that the connection reached.
     pub(crate) application: Option<SocketAddr>,
     /// The local application, if the proxy relays the caller's bytes to it without parsing them.
@@ -251,6 +258,7 @@ pub(crate) struct OpenConnection {
 pub(crate) struct ConnectionLog {
     pub(super) metrics: Arc<ProxyMetrics>,
     stats: ConnectionStats,
+    calls: Mutex<CallBuffer>,
     /// Whether the agent is older, and learns of error responses only as failed connections.
     pub(super) reports_errors_as_failures: AtomicBool,
     app_activity: Mutex<AppHangDetector>,
@@ -273,6 +281,7 @@ impl ConnectionLog {
             stats: ConnectionStats::new(Arc::clone(&metrics.services)),
             metrics,
             reports_errors_as_failures: AtomicBool::new(false),
+            calls: Mutex::default(),
             app_activity: Mutex::default(),
             next: AtomicU64::new(1),
             ring: Mutex::default(),
@@ -355,7 +364,9 @@ impl ConnectionLog {
     pub(crate) fn take_stats_at(&self, now: u64) -> (Vec<summary::CallFailure>, Vec<summary::TrafficStats>) {
         let entries: Vec<Arc<ConnectionRecord>> = lock(&self.open).values().cloned().collect();
         for entry in &entries {
-            self.count_bytes(entry, &lock(&entry.info));
+            let info = lock(&entry.info);
+            self.count_bytes(entry, &info);
+            self.observe(entry, &info);
         }
         self.count_unanswered(&entries, now);
         self.stats.take(now)
@@ -368,6 +379,10 @@ impl ConnectionLog {
             lock(&self.app_activity).record_response(application, now_ms());
         }
         entry.count(info, |pair| self.stats.record_bytes(pair, moved));
+        self.count_outside(
+            info,
+            OutsideCounts { sent: moved.0, received: moved.1, ..OutsideCounts::default() },
+        );
     }
 
     /// Counts each connection that waits for a hung application, once.
@@ -440,12 +455,13 @@ impl ConnectionGuard {
         note(&mut lock(&self.entry.info));
     }
 
-    /// Records that both ends are connected. Only the first call counts.
+    /// Records that both ends are connected, or that a plaintext caller is admitted. Only the first call counts.
     pub(crate) fn established(&self) {
         let ConnectionGuard { entry, connections, .. } = self;
         if !entry.established.swap(true, Ordering::Relaxed) {
-            let waited = entry.began.elapsed();
-            entry.count(&lock(&entry.info), |pair| connections.stats.record_connect(pair, waited));
+            let (waited, info) = (entry.began.elapsed(), lock(&entry.info));
+            entry.count(&info, |pair| connections.stats.record_connect(pair, waited));
+            connections.observe(entry, &info);
         }
     }
 
@@ -500,6 +516,9 @@ impl ConnectionGuard {
         let route = info.route.unwrap_or(ConnectionPath::None);
         self.connections.metrics.ended(self.entry.direction, info.service.as_ref(), route, verdict);
         self.connections.count_bytes(&self.entry, &info);
+        if verdict != ConnectionResult::Closed && self.entry.traffic.totals().1 == 0 {
+            self.connections.count_outside(&info, OutsideCounts { failures: 1, ..OutsideCounts::default() });
+        }
         if let Some(application) = info.application.filter(|_| verdict == ConnectionResult::Closed) {
             lock(&self.connections.app_activity).record_close(application, now_ms());
         }

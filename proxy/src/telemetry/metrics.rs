@@ -16,6 +16,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use sealane_core::diagnostics::outside::EgressVerdict;
 use sealane_core::diagnostics::summary::ConnectionMetrics;
 use sealane_core::name::ServiceKey;
 use std::fmt::{self, Write as _};
@@ -152,6 +153,11 @@ struct RejectionLabels {
     reason: &'static str,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct OutsideLabels {
+    verdict: &'static str,
+}
+
 macro_rules! words {
     ($($kind:ty),+) => {$(
         impl EncodeLabelValue for $kind {
@@ -171,6 +177,7 @@ pub(crate) struct ProxyMetrics {
     bytes: Family<FlowLabels, Counter>,
     active: Family<DirectionLabels, Gauge>,
     rejected: Family<RejectionLabels, Counter>,
+    outside: Family<OutsideLabels, Counter>,
     probes_up: Family<ProbeLabels, Gauge>,
     /// Ejections of gateways and endpoints.
     pub(crate) ejections: Counter,
@@ -213,6 +220,7 @@ impl ProxyMetrics {
             bytes: Family::default(),
             active: Family::default(),
             rejected: Family::default(),
+            outside: Family::default(),
             probes_up: Family::default(),
             ejections: Counter::default(),
             config_version: Gauge::default(),
@@ -231,30 +239,33 @@ impl ProxyMetrics {
             last_refusal: LastRefusal::default(),
             services: Arc::default(),
         };
-        let registry = &mut metrics.registry;
-        registry.register("connections", "Completed connections", metrics.ended.clone());
+        metrics.register();
+        metrics
+    }
+
+    fn register(&mut self) {
+        let registry = &mut self.registry;
+        registry.register("connections", "Completed connections", self.ended.clone());
         registry.register(
             "bytes",
             "Payload bytes transferred (ciphertext bytes in a gateway)",
-            metrics.bytes.clone(),
+            self.bytes.clone(),
         );
-        registry.register("connections_active", "Open connections", metrics.active.clone());
+        registry.register("connections_active", "Open connections", self.active.clone());
         let help = "Connections dropped before they were routed to a service";
-        registry.register("turned_away", help, metrics.rejected.clone());
-        metrics.ingress.register(registry);
-        registry.register(
-            "probe_up",
-            "1 if the last probe of a cluster succeeded",
-            metrics.probes_up.clone(),
-        );
+        registry.register("turned_away", help, self.rejected.clone());
+        let help = "Connections to destinations outside the cluster, by the verdict of the EgressPolicies";
+        registry.register("outside_connections", help, self.outside.clone());
+        self.ingress.register(registry);
+        registry.register("probe_up", "1 if the last probe of a cluster succeeded", self.probes_up.clone());
         let help = "Outlier ejections of gateways and endpoints";
-        registry.register("ejections", help, metrics.ejections.clone());
+        registry.register("ejections", help, self.ejections.clone());
         registry.register(
             "config_version",
             "Version of the configuration in use",
-            metrics.config_version.clone(),
+            self.config_version.clone(),
         );
-        let expiry = metrics.certificate_expiry.clone();
+        let expiry = self.certificate_expiry.clone();
         registry.register(
             "certificate_expiry_seconds",
             "Expiry of the proxy's certificate, in Unix seconds",
@@ -263,28 +274,31 @@ impl ProxyMetrics {
         registry.register(
             "certificate_expired",
             "1 while the proxy's certificate is expired, so that no peer accepts its connections",
-            metrics.certificate_expired.clone(),
+            self.certificate_expired.clone(),
         );
         registry.register(
             "agent_connected",
             "1 while the config stream from the agent is connected",
-            metrics.agent_connected.clone(),
+            self.agent_connected.clone(),
         );
         let help = "Calls of a meshed pod whose destination could not be looked up";
-        registry.register("unresolved_calls", help, metrics.unresolved_calls.total.clone());
-        metrics.sessions.register(registry);
-        metrics.requests.register(registry);
-        metrics.sinks.register(registry);
+        registry.register("unresolved_calls", help, self.unresolved_calls.total.clone());
+        self.sessions.register(registry);
+        self.requests.register(registry);
+        self.sinks.register(registry);
         let help = "Inbound HTTP requests refused by the rate limit of a TrafficPolicy";
-        registry.register("requests_rate_limited", help, metrics.rate_limited.clone());
-        let refused = metrics.authz_audit.refused.clone();
+        registry.register("requests_rate_limited", help, self.rate_limited.clone());
+        let refused = self.authz_audit.refused.clone();
         registry.register("policy_refused", "Calls denied or terminated by an access policy", refused);
         registry.register(
             "policy_passed",
             "Calls allowed that an access policy would deny if it were enforced",
-            metrics.authz_audit.passed.clone(),
+            self.authz_audit.passed.clone(),
         );
-        metrics
+    }
+
+    pub(super) fn count_outside(&self, verdict: EgressVerdict) {
+        self.outside.get_or_create(&OutsideLabels { verdict: verdict.as_str() }).inc();
     }
 
     /// Encodes the metrics in the OpenMetrics text format.

@@ -1,11 +1,13 @@
 //! Builds the periodic report of connection stats for the agent.
 
 use crate::telemetry::connections::ConnectionLog;
+use sealane_core::diagnostics::observed::CallReport;
 use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::summary::ProxyStatsReport;
 use sealane_core::time::Millis;
 use sealane_proto::agent::v1::ProxyWelcome;
 use sealane_proto::hello;
+use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::tls::TlsIdentity;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,8 +51,15 @@ impl StatsReporter {
         self.connections.reports_errors_as_failures.store(!reads_errors, Ordering::Relaxed);
         if self.counted_since.elapsed() > MAX_STATS_AGE {
             drop((self.connections.take_stats(), self.connections.metrics.requests.take_report()));
+            self.connections.calls().take_traffic();
         }
+        self.connections.calls().requeue();
         self.reported_expiry = None;
+    }
+
+    /// The next report of observed calls. Call it after [`Self::take_report`], which observes the open connections.
+    pub(crate) fn take_calls(&self) -> Option<CallReport> {
+        self.connections.calls().take_report(now_ms())
     }
 
     /// The next report; `None` if there is nothing new.

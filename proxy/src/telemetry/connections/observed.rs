@@ -1,0 +1,80 @@
+//! Derives observed calls from connection records. A connection is observed when it is established, and at each report while it is open.
+
+use super::{ConnectionGuard, ConnectionInfo, ConnectionLog, ConnectionRecord, lock};
+use crate::telemetry::metrics::TrafficDirection;
+use crate::telemetry::observed_calls::{CallBuffer, CallKey, OutsideCall, OutsideTarget};
+use sealane_core::diagnostics::observed::{ObservedCall, ObservedCaller};
+use sealane_core::diagnostics::outside::OutsideCounts;
+use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
+
+impl ConnectionRecord {
+    /// `None` for a connection that tells nothing about the callers of an application.
+    fn observed_call(&self, info: &ConnectionInfo) -> Option<CallKey> {
+        if info.is_test_call || !self.established.load(Ordering::Relaxed) {
+            return None;
+        }
+        let inbound = |caller, port, address| CallKey {
+            call: ObservedCall::Inbound { service: info.service.clone(), port, caller },
+            pod_address: Some(address),
+        };
+        match self.direction {
+            TrafficDirection::Inbound => {
+                let (identity, application) = (info.peer.clone()?, info.application?);
+                let cluster = info.cluster.clone().filter(|_| !info.is_foreign);
+                Some(inbound(
+                    ObservedCaller::Mtls { identity, cluster },
+                    application.port(),
+                    application.ip(),
+                ))
+            }
+            TrafficDirection::Plain => {
+                Some(inbound(ObservedCaller::Plaintext, info.plaintext_port?, self.from.ip().to_canonical()))
+            }
+            TrafficDirection::Outbound => {
+                let (service, port) = info.import_port.clone()?;
+                let call = ObservedCall::Import { identity: info.local.clone()?, service, port };
+                Some(CallKey { call, pod_address: None })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl ConnectionLog {
+    pub(in crate::telemetry) fn calls(&self) -> MutexGuard<'_, CallBuffer> {
+        lock(&self.calls)
+    }
+
+    pub(super) fn observe(&self, entry: &ConnectionRecord, info: &ConnectionInfo) {
+        if let Some(call) = entry.observed_call(info) {
+            self.calls().record(call);
+        }
+    }
+
+    /// Adds to the counts of a connection's outside host, if it has one.
+    pub(super) fn count_outside(&self, info: &ConnectionInfo, counts: OutsideCounts) {
+        if let Some(target) = &info.outside {
+            self.calls().record_outside(target, counts);
+        }
+    }
+
+    /// Counts a new connection to an outside host.
+    pub(crate) fn record_outside(&self, call: OutsideCall<'_>) -> OutsideTarget {
+        self.metrics.count_outside(call.verdict);
+        let target = OutsideTarget::from(call);
+        self.calls().record_outside(&target, OutsideCounts { connections: 1, ..OutsideCounts::default() });
+        target
+    }
+}
+
+impl ConnectionGuard {
+    /// Counts a new connection to an outside host. From now on, this connection's bytes and its failure count for that host.
+    pub(crate) fn record_outside(&self, call: OutsideCall<'_>) {
+        let target = self.connections.record_outside(call);
+        self.update(|info| info.outside = Some(Box::new(target)));
+    }
+}
+
+#[cfg(test)]
+mod tests;
