@@ -318,6 +318,9 @@ impl Agent {
         };
         tasks.spawn(expiry_warning::run_expiry_monitor(watched, stop.clone()));
         self.spawn_config_history(&tasks, &stop, &leadership);
+        let (stats, calls_file) = (self.channels.connection_stats.clone(), self.state.observed_calls());
+        stats.restore_calls(&calls_file);
+        tasks.spawn(stats.persist_calls(calls_file, stop.clone()));
         let index = self.spawn_source(&tasks, &stop, &platform)?;
         self.spawn_token_keys(&tasks, &stop);
         self.spawn_uplink(&tasks, &stop, &platform, &leadership, &index);

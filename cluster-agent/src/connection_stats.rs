@@ -7,6 +7,7 @@ mod buckets;
 mod callers;
 mod dependencies;
 mod faults;
+mod observed_calls;
 mod reporting_proxy;
 mod requests;
 mod summary;
@@ -20,12 +21,14 @@ pub use window::StatsWindow;
 use crate::dns::DnsMetrics;
 use crate::{config_findings, ingress_findings};
 use callers::RecentCallers;
+use observed_calls::CallStore;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
+use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport, SidecarFault,
@@ -60,6 +63,7 @@ const MAX_REPORTED_PORTS: usize = 64;
 pub struct ProxyStatsCollector {
     window: Arc<Mutex<StatsWindow>>,
     callers: Arc<Mutex<RecentCallers>>,
+    calls: Arc<Mutex<CallStore>>,
     /// The proxies' connection totals since the agent started, for metrics.
     totals: Arc<Mutex<ConnectionMetrics>>,
     /// Incremented when the next summary should not wait, as after a new connection failure.
@@ -291,7 +295,9 @@ impl SummarySources {
         if self.sharing == ConfigSharing::NamesOnly {
             routing_objects.iter_mut().for_each(|object| object.summary.clear());
         }
+        let policies = u32::try_from(index.egress_policies.len()).unwrap_or(u32::MAX);
         drop(index);
+        let outside = OutsideTraffic { policies, ..self.connection_stats.outside_traffic(now) };
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();
         window.sync_proxies(&proxies, |proxy| self.is_pod_deleted(proxy), now);
@@ -308,6 +314,7 @@ impl SummarySources {
                 undeclared_http,
                 route_coverage: self.connection_stats.route_coverage.borrow().clone(),
                 routing_objects,
+                outside,
                 foreign: if is_leader {
                     self.connection_stats.foreign_reports.borrow().clone()
                 } else {

@@ -258,6 +258,12 @@ impl StateDir {
         self.0.join("local-calls.json")
     }
 
+    /// The path of the calls that the proxies have observed.
+    #[must_use]
+    pub fn observed_calls(&self) -> PathBuf {
+        self.0.join("observed-calls.pb")
+    }
+
     /// The path of the journal of changes to routes and policies.
     #[must_use]
     pub fn config_journal(&self) -> PathBuf {

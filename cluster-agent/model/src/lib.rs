@@ -23,6 +23,7 @@ mod label_syntax;
 pub mod lanes;
 pub mod mesh;
 mod multimap;
+pub mod observed_calls;
 pub mod proxy_config;
 pub mod routing;
 pub mod sent_routes;

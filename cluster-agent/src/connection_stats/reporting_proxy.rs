@@ -2,6 +2,7 @@
 
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_core::diagnostics::outside::{OutsideEdge, OutsideTraffic};
 use sealane_core::diagnostics::requests::{PodRequests, ProxyErrorCause, ProxyErrorCount, RequestSummary};
 use sealane_core::diagnostics::summary::{ConnectionSide, truncate_text};
 use sealane_core::name::{Namespace, PodKey, ServiceKey};
@@ -44,6 +45,21 @@ impl ReportingProxy<'_> {
         }
         pods.iter_mut().for_each(|pod| self.name_pod(pod, index));
         proxy_errors.iter_mut().for_each(|error| self.name_plaintext_caller(error, index));
+    }
+
+    /// Sets the caller of a sidecar's outside connections. `None` for a gateway, and if there are none.
+    pub(super) fn name_outside_caller(
+        &self,
+        traffic: OutsideTraffic,
+        index: &ClusterIndex,
+    ) -> Option<OutsideTraffic> {
+        let (namespace, account) = self.workload.filter(|_| !traffic.edges.is_empty())?;
+        let workload = format!("{namespace}/{account}");
+        let service = self.caller_service(&workload, &BTreeSet::new(), index);
+        let edges = traffic.edges.into_iter().map(|(edge, counts)| {
+            (OutsideEdge { workload: workload.clone(), caller_service: service.clone(), ..edge }, counts)
+        });
+        Some(OutsideTraffic { edges: edges.collect(), omitted: traffic.omitted, policies: 0 })
     }
 
     /// A service of the calling pod. One that was `called` comes first, because it links a chain of services.

@@ -4,6 +4,7 @@ use super::StatsWindow;
 use prost::Message;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
+use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
@@ -67,6 +68,8 @@ pub struct SummaryExtras {
     pub agent_errors: Vec<String>,
     /// The reports on foreign meshes, the most important first.
     pub foreign: Vec<ForeignReport>,
+    /// The connections that left the cluster.
+    pub outside: OutsideTraffic,
 }
 
 /// Summarizes a stats window in at most [`MAX_SUMMARY_BYTES`] bytes.
@@ -85,6 +88,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         routing_objects,
         agent_errors,
         foreign,
+        outside,
     } = extras;
     pod_ranges.truncate(MAX_POD_RANGES);
     let is_unhealthy = |proxy: &ProxySummary| {
@@ -142,6 +146,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         recent_requests: window.requests.recent(&requests, now),
         requests: RequestSummary { routing_objects, ..requests },
         connection_dependencies: window.dependencies.summary(now),
+        outside: Some(outside),
         agent_errors,
         foreign,
     }

@@ -17,6 +17,7 @@ use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, IngressVersions, Me
 use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeFailure, ProbeReporterId};
 use sealane_agent_model::mesh::LocalCallsDelta;
+use sealane_agent_model::observed_calls::CallReporter;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SentPodAccess, SharedProxyConfig, WorkloadOrigins, authz,
 };
@@ -605,21 +606,23 @@ impl ConfigService {
         proxy: &ConnectedProxy,
         mut requests: Streaming<wire::ProxyRequest>,
     ) -> Result<(), Refusal> {
+        let (workload, pod) = match &proxy.role {
+            ProxyConfigRole::Sidecar(pod) | ProxyConfigRole::Ingress { pod, .. } => {
+                (proxy.spiffe_id.workload_name(), pod.as_ref())
+            }
+            ProxyConfigRole::Gateway => (None, None),
+        };
+        let reporting = ReportingProxy { id: proxy.id, workload, pod };
+        let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let mut call_reporter = CallReporter::new(&proxy.spiffe_id, pod, &index());
         while let Some(request) = requests.message().await? {
             match request.kind {
                 Some(Request::Applied(applied)) => self.on_applied(proxy, applied),
                 Some(Request::Experience(reported)) => {
-                    let (workload, pod) = match &proxy.role {
-                        ProxyConfigRole::Sidecar(pod) | ProxyConfigRole::Ingress { pod, .. } => {
-                            (proxy.spiffe_id.workload_name(), pod.as_ref())
-                        }
-                        ProxyConfigRole::Gateway => (None, None),
-                    };
-                    self.connection_stats.record(
-                        ReportingProxy { id: proxy.id, workload, pod },
-                        reported,
-                        &self.index,
-                    );
+                    self.connection_stats.record(reporting, reported, &self.index);
+                }
+                Some(Request::Calls(report)) => {
+                    self.connection_stats.record_calls(reporting, &mut call_reporter, report, &index());
                 }
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
                 Some(Request::Answer(answer)) => self.proxies.on_answer(proxy.id, answer),

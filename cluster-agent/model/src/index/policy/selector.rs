@@ -12,7 +12,7 @@ use std::sync::Arc;
 const MAX_POD_LABELS: usize = 128;
 
 /// The labels of a pod.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct PodLabels {
     /// Sorted by key. A map would take 500 bytes more for each pod.
     known: Arc<[(Box<str>, Box<str>)]>,
@@ -35,8 +35,24 @@ impl From<BTreeMap<String, String>> for PodLabels {
 
 impl PodLabels {
     /// Labels that every selector matches.
-    pub(super) fn unknown() -> Self {
+    pub(crate) fn unknown() -> Self {
         PodLabels { known: Arc::default(), is_unknown: true }
+    }
+
+    /// Whether every selector matches, because the labels are unknown.
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
+        self.is_unknown
+    }
+
+    /// The keys and values, sorted by key.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.known.iter().map(|(key, value)| (&**key, &**value))
+    }
+
+    pub(crate) fn without(&self, keys: &[&str]) -> Self {
+        let known = self.known.iter().filter(|(key, _)| !keys.contains(&&**key)).cloned().collect();
+        PodLabels { known, is_unknown: self.is_unknown }
     }
 
     /// The value of a label.
