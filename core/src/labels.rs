@@ -33,6 +33,8 @@ pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 pub const PROXY_UID: &str = "sealane.dev/proxy-uid";
 /// The annotation with the UID that the iptables capture rules exempt. The default is [`DEFAULT_PROXY_UID`].
 pub const INJECTED_UID: &str = "sealane.dev/injected-uid";
+/// The annotation that is `true` if a sidecar's capture rules reject UDP to the outside, as an enforced EgressPolicy needs.
+pub const INJECTED_UDP_REJECT: &str = "sealane.dev/injected-udp-reject";
 /// The sidecar's default UID. No common image has such a user.
 pub const DEFAULT_PROXY_UID: u32 = 5678;
 

@@ -95,6 +95,7 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
         uid: pod.uid.clone().unwrap_or_default(),
         addresses: pod.ips.iter().copied().map(field::address_bytes).collect(),
         grant: String::new(),
+        egress: None,
         settings: options.map(|options| WorkerSettings {
             proxy_flags: options.proxy_flags(),
             excluded_ports: numbers(&options.excluded_ports),

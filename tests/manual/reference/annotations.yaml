@@ -180,6 +180,11 @@ sections:
         kind: annotation
         objects: Pod
         values: a fingerprint
+      - name: injected-udp-reject
+        kind: annotation
+        objects: Pod
+        values: "`true`"
+        description: The capture rules reject UDP to the outside, because an enforced EgressPolicy selected the pod when it was created.
       - name: injected-uid
         kind: annotation
         objects: Pod
