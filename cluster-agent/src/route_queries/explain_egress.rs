@@ -160,3 +160,75 @@ fn dns_exception(denial: EgressDenial<'_>, target: &OutsideTarget) -> Option<&'s
             .then_some(", unless one of its TCP hosts resolves to this address"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_route::egress::{EgressPolicy, EgressRule, Via};
+    use sealane_route::hostname::HostPattern;
+
+    fn predicted(mode: PolicyMode, sharing: ConfigSharing, target: &str) -> String {
+        let rule = |host: &str, port| EgressRule {
+            hosts: vec![HostPattern::parse(host).unwrap()],
+            ports: vec![port],
+            ..EgressRule::default()
+        };
+        let clusters = ["west", "north"].map(|name| name.parse().unwrap()).to_vec();
+        let rules = vec![
+            rule("*.a.test", 443),
+            EgressRule { is_tcp: true, ..rule("db.test", 5432) },
+            EgressRule {
+                addresses: vec!["192.0.2.0/24".parse().unwrap()],
+                ports: vec![22],
+                ..EgressRule::default()
+            },
+            EgressRule {
+                via: Some(Via { service: "shop/bank".parse().unwrap(), clusters }),
+                ..rule("bank.test", 443)
+            },
+        ];
+        let table = EgressTable::new(vec![EgressPolicy {
+            name: "shop/web".to_owned(),
+            mode,
+            is_ceiling: false,
+            rules,
+        }]);
+        let (verdict, message) = predict(&table, &target.parse().unwrap(), sharing);
+        format!("{verdict:?}: {}", message.replace("EgressPolicy shop/web", "P"))
+    }
+
+    #[test]
+    fn a_verdict_names_its_rule_or_what_it_depends_on() {
+        for (target, expected) in [
+            ("X.a.test.:443", "Allowed: allowed by P rules[0], if the client names the host in TLS or HTTP"),
+            ("db.test:5432", "Allowed: allowed by P rules[1]"),
+            ("192.0.2.1:22", "Allowed: allowed by P rules[2]"),
+            (
+                "bank.test:443",
+                "Allowed: allowed by P rules[3], through the exit shop/bank in west, then north",
+            ),
+            ("x.a.test:80", "Refused: P has no rule for x.a.test:80"),
+            ("192.0.2.1:443", "Refused: P has no rule for 192.0.2.1:443"),
+            (
+                "git.test:22",
+                "Conditional: P has no rule for git.test:22, unless the name resolves to one of its addresses",
+            ),
+            (
+                "192.0.2.1:5432",
+                "Conditional: P has no rule for 192.0.2.1:5432, unless one of its TCP hosts resolves to this address",
+            ),
+        ] {
+            assert_eq!(predicted(PolicyMode::Enforce, ConfigSharing::Details, target), expected);
+        }
+        assert!(
+            predicted(PolicyMode::Enforce, ConfigSharing::NamesOnly, "bank.test:443").ends_with("shop/bank")
+        );
+    }
+
+    #[test]
+    fn an_audit_policy_refuses_nothing_and_uses_no_exit() {
+        let audited = |target| predicted(PolicyMode::Audit, ConfigSharing::Details, target);
+        assert_eq!(audited("b.test:443"), "Audited: P (Audit) has no rule for b.test:443");
+        assert_eq!(audited("bank.test:443"), "Allowed: allowed by P rules[3] (Audit)");
+    }
+}

@@ -5,6 +5,7 @@ mod causes;
 mod chains;
 mod clusters;
 mod config;
+mod egress;
 mod networks;
 mod refusals;
 mod requests;

@@ -170,6 +170,10 @@ mod tests {
         let Said::Hops(hops) = ask(Some(Asked::Call(call(None)))).await else { panic!("no hops") };
         assert_eq!(hops.proxy, "spiffe://east.test/ns/shop/sa/web");
         assert_eq!(hops.hops.last().map(|hop| hop.name.as_str()), Some("application"));
+        let own = echo_at_end().await;
+        let local = Call { host: own.ip().to_string(), port: Some(own.port().into()), ..Call::default() };
+        let Said::Hops(hops) = ask(Some(Asked::Call(local))).await else { panic!("no hops") };
+        assert!(hops.hops.last().unwrap().failed.starts_with("not tested"), "{hops:?}");
         assert!(matches!(ask(Some(Asked::Logs(Default::default()))).await, Said::Logs(_)));
         assert!(matches!(ask(None).await, Said::Refused(why) if why.contains("upgrade")));
     }

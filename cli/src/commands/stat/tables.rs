@@ -197,6 +197,22 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn hosts_come_with_what_they_lack() {
+        let row = json!({"from_cluster": "east", "from_workload": "shop/web", "host": "2001:db8::1", "port": 22, "protocol": "TCP",
+            "verdict": "refused", "policy": "EgressPolicy shop/web", "connections": 3, "failures": 0, "sent": 0, "received": 0});
+        let answer = json!({"revision": "1.1", "unanswered": [], "rows": [], "more": 0, "omitted": 0,
+            "egress": {"rows": [row], "more": 0, "omitted": 7, "unreported": ["west"]}});
+        let expected = "\
+CLUSTER  CALLER    HOST              PROTOCOL  VERDICT  CONNECTIONS  FAILED  VIA  POLICY
+east     shop/web  [2001:db8::1]:22  TCP       refused  3            0       -    EgressPolicy shop/web
+
+7 connections are in no row, because there are too many outside hosts
+
+to see the outside hosts of west, upgrade the agent there";
+        assert_eq!(text(&serde_json::from_value(answer).unwrap(), StatGrouping::Host), expected);
+    }
+
+    #[test]
     fn a_row_of_an_older_server_has_the_labels_of_its_grouping() {
         let row = json!({"service": "shop/cart", "backend": "shop/v2", "requests": 1200, "failures": 6, "encrypted": true,
             "per_second": 20.0, "success_rate": 0.995, "p50_us": 1800, "p99_us": 2_400_000});

@@ -42,6 +42,13 @@ fn rows(rows: &[Value]) -> Value {
     json!({"rows": rows, "unanswered": [], "more": 0, "omitted": 0})
 }
 
+fn egress(rows: impl IntoIterator<Item = Value>) -> Value {
+    let row = json!({"from_cluster": "east", "from_workload": "shop/cart", "from_service": "shop/cart", "port": 443,
+        "protocol": "TLS", "verdict": "allowed", "connections": 3, "failures": 0, "sent": 0, "received": 0});
+    let rows = Vec::from_iter(rows.into_iter().map(|more| with(row.clone(), more)));
+    json!({"rows": rows, "more": 0, "omitted": 0, "unreported": []})
+}
+
 /// The canary of shop/cart answers 500, and the mesh refuses all requests for shop/pay. Nothing is exported.
 fn failing_canary(path: &str) -> Option<Value> {
     Some(match path.split('&').next()? {
@@ -119,6 +126,21 @@ async fn refused_outside_clients_are_no_fault_in_the_overview() {
     assert!(html.contains(r#"<div class="tile well"><dt>Refused by the mesh"#), "{html}");
 }
 
+#[tokio::test]
+async fn many_outside_hosts_fold_but_hide_no_refused_one() {
+    fn api(path: &str) -> Option<Value> {
+        let refused =
+            json!({"host": "ads.example", "verdict": "refused", "policy": "EgressPolicy shop/cart"});
+        let allowed = (0..40).map(|n| json!({"host": format!("h{n}.example")}));
+        Some(with(failing_canary(path)?, json!({"egress": egress(allowed.chain([refused]))})))
+    }
+    let nodes = ["shop/cart → ads.example: 3 connections · refused", "outside hosts (40) 120 connections"];
+    assert_reads(&page("/ui/graph", api).await, &nodes);
+    assert_reads(&page("/ui/graph?open=outside+hosts", api).await, &["shop/cart → h7.example"]);
+    let table = ["Outside hosts", "ads.example:443 TLS refused EgressPolicy shop/cart 3 0"];
+    assert_reads(&page("/ui/services/shop/cart", api).await, &table);
+}
+
 /// Every text of every response has markup and control characters.
 fn markup_everywhere(path: &str) -> Option<Value> {
     let evil = hostile_name();
@@ -150,6 +172,7 @@ fn markup_everywhere(path: &str) -> Option<Value> {
         "requests" => with(
             rows(&[]),
             json!({"rows": [row], "proxy_errors": [row], "ejections": [row], "points": [row],
+            "egress": egress([texts("from_cluster from_workload host protocol policy via", json!({}))]),
             "pods": [], "routing_objects": []}),
         ),
         "explain" => {
