@@ -59,7 +59,7 @@ pub use node_mode::{NoWorkerReason, NodeProxyInstallation, PodNodeState, WorkerC
 pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, PodSettings, SidecarBypass};
 pub use pod_mesh::PodMeshSettings;
 pub use pod_table::PodTable;
-pub use policy::{IndexedPolicy, PolicyKey};
+pub use policy::{IndexedEgressPolicy, IndexedPolicy, PolicyKey};
 pub use port_mappings::{ExternalFrontends, HostPort};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
@@ -156,6 +156,8 @@ pub enum IndexedObject {
     Node(String, NodeInfo),
     /// An indexed AccessPolicy with its key.
     Policy(PolicyKey, IndexedPolicy),
+    /// An indexed EgressPolicy with its key.
+    EgressPolicy(PolicyKey, IndexedEgressPolicy),
     /// An indexed route or TrafficPolicy.
     Route(IndexedRoute),
     /// An indexed route that does not concern the mesh. Its Gateways may be another controller's.
@@ -189,6 +191,8 @@ pub enum IndexedObjectKey {
     Node(String),
     /// The key of an AccessPolicy.
     Policy(PolicyKey),
+    /// The key of an EgressPolicy.
+    EgressPolicy(PolicyKey),
     /// The key of a route or a TrafficPolicy.
     Route(ObjectKey),
     /// The key of an object that only Gateways need.
@@ -202,6 +206,12 @@ pub enum IndexedObjectKey {
 }
 
 impl IndexedObjectKey {
+    /// Whether the object is an AccessPolicy or an EgressPolicy, whose loss would lift a restriction.
+    #[must_use]
+    pub fn is_policy(&self) -> bool {
+        matches!(self, IndexedObjectKey::Policy(_) | IndexedObjectKey::EgressPolicy(_))
+    }
+
     /// The service key, if the object is a Service, a ServiceExport or an Endpoints object.
     #[must_use]
     pub fn service(&self) -> Option<&ServiceKey> {
@@ -218,6 +228,7 @@ impl IndexedObjectKey {
             | IndexedObjectKey::Ingress(..)
             | IndexedObjectKey::ForeignMesh(_)
             | IndexedObjectKey::ForeignService(_)
+            | IndexedObjectKey::EgressPolicy(_)
             | IndexedObjectKey::Policy(_) => None,
         }
     }
@@ -234,6 +245,7 @@ impl fmt::Display for IndexedObjectKey {
             IndexedObjectKey::Namespace(name) => write!(f, "Namespace {name}"),
             IndexedObjectKey::Node(name) => write!(f, "Node {name}"),
             IndexedObjectKey::Policy(key) => write!(f, "AccessPolicy {key}"),
+            IndexedObjectKey::EgressPolicy(key) => write!(f, "EgressPolicy {key}"),
             IndexedObjectKey::Route(key) => key.fmt(f),
             IndexedObjectKey::Ingress(kind, name) => write!(f, "{} {name}", kind.as_str()),
             IndexedObjectKey::Grant(key) => write!(f, "ReferenceGrant {}/{}", key.namespace, key.name),
@@ -256,6 +268,7 @@ impl IndexedObject {
             IndexedObject::Namespace(key, _) => IndexedObjectKey::Namespace(key.clone()),
             IndexedObject::Node(key, _) => IndexedObjectKey::Node(key.clone()),
             IndexedObject::Policy(key, _) => IndexedObjectKey::Policy(key.clone()),
+            IndexedObject::EgressPolicy(key, _) => IndexedObjectKey::EgressPolicy(key.clone()),
             IndexedObject::Ingress(object) => IndexedObjectKey::Ingress(object.kind, object.name.clone()),
             IndexedObject::Route(route) | IndexedObject::GatewayRoute(route) => {
                 IndexedObjectKey::Route(route.object.meta.key.clone())
@@ -306,7 +319,7 @@ pub struct AffectedKeys {
     pub namespaces: bool,
     /// Whether the set of nodes, or their locality, changed.
     pub nodes: bool,
-    /// Whether an AccessPolicy changed, or the pod labels that AccessPolicies select on.
+    /// Whether an AccessPolicy or an EgressPolicy changed, or the pod labels that they select on.
     pub policies: bool,
 }
 
@@ -343,6 +356,10 @@ pub struct ClusterIndex {
     pub namespaces: BTreeMap<Namespace, NamespacePart>,
     /// The cluster's AccessPolicies, by key.
     pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
+    /// The cluster's EgressPolicies, by key.
+    pub egress_policies: BTreeMap<PolicyKey, Arc<IndexedEgressPolicy>>,
+    /// Whether the agent runs without a list of them, because it lacks their CRD or the permission.
+    pub is_egress_unlisted: bool,
     /// The cluster's routes, TrafficPolicies and ReferenceGrants.
     pub routing: RoutingObjects,
     /// The cluster's Gateways, with their routes and certificates.
@@ -444,6 +461,10 @@ impl ClusterIndex {
             IndexedObject::Endpoints(key, value) => self.put_endpoints(&key, value.slices),
             IndexedObject::Pod(key, value) => self.put_pod(key, value),
             IndexedObject::Policy(key, value) => self.put_policy(key, value),
+            IndexedObject::EgressPolicy(key, value) => AffectedKeys {
+                policies: put(&mut self.egress_policies, key, Arc::new(value)),
+                ..AffectedKeys::default()
+            },
             IndexedObject::Route(route) => {
                 self.ingress.set_route(&route.object.meta.key, Some(&route));
                 self.set_route(&route.object.meta.key.clone(), Some(route))
@@ -490,6 +511,10 @@ impl ClusterIndex {
             IndexedObjectKey::Slice(key) => self.remove_slice(key),
             IndexedObjectKey::Endpoints(key) => self.put_endpoints(key, Vec::new()),
             IndexedObjectKey::Policy(key) => self.remove_policy(key),
+            IndexedObjectKey::EgressPolicy(key) => AffectedKeys {
+                policies: self.egress_policies.remove(key).is_some(),
+                ..AffectedKeys::default()
+            },
             IndexedObjectKey::Route(key) => {
                 self.ingress.set_route(key, None);
                 self.set_route(key, None)
@@ -582,7 +607,7 @@ impl ClusterIndex {
         }
         let mut touched = self.affected_by_pod(&key);
         let is_relabelled = self.pods.get(&key).is_some_and(|existing| existing.labels != pod.labels);
-        touched.policies = is_relabelled && !self.policies.is_empty();
+        touched.policies = is_relabelled && !(self.policies.is_empty() && self.egress_policies.is_empty());
         touched.merge(self.forget_pod(&key));
         let (ips, host_network) = (pod.ips.clone(), pod.host_network);
         self.pods.insert(key.clone(), pod);
@@ -634,6 +659,12 @@ impl ClusterIndex {
         let only_endpoints = keys.is_some_and(|keys| keys.iter().all(SliceKey::is_mirrored));
         let keys = keys.into_iter().flatten().filter(move |key| only_endpoints || !key.is_mirrored());
         keys.filter_map(|key| self.slices.get_key_value(key))
+    }
+
+    /// Whether an address is a cluster IP, or that of a pod outside the host network.
+    #[must_use]
+    pub fn is_cluster_address(&self, address: IpAddr) -> bool {
+        self.services_at.contains_key(&address) || self.pods_at.contains_key(&address)
     }
 
     /// The Service with this cluster IP.

@@ -79,6 +79,7 @@ fn streams(
         follow::<partial_object::SlimEndpointSlice>(client.clone(), restored.clone()).boxed(),
         follow::<partial_object::SlimPod>(client.clone(), restored.clone()).boxed(),
         follow::<partial_object::SlimAccessPolicy>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::SlimEgressPolicy>(client.clone(), restored.clone()).boxed(),
         follow::<SlimRoute<0>>(client.clone(), restored.clone()).boxed(),
         follow::<SlimRoute<1>>(client.clone(), restored.clone()).boxed(),
         follow::<SlimRoute<2>>(client.clone(), restored.clone()).boxed(),

@@ -8,7 +8,7 @@ mod status;
 
 pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
-use sealane_agent_model::index::{IndexChange, IndexedPolicy, IngressSync};
+use sealane_agent_model::index::{IndexChange, IndexedEgressPolicy, IndexedPolicy, IngressSync};
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -28,6 +28,8 @@ pub enum SourceEvent {
     EndpointWatchDown(bool),
     /// How much of what Gateways need has been listed. Only the Kubernetes source sends this event, and begins with it.
     IngressSync(IngressSync),
+    /// Whether the agent runs without having listed the EgressPolicies. Only the Kubernetes source sends this event.
+    EgressPoliciesUnlisted(bool),
 }
 
 /// The kinds that cannot be read, with the reasons.
@@ -90,12 +92,19 @@ impl SourceProblem {
         match self.outcome {
             ProblemOutcome::Refused => "last valid version applies",
             ProblemOutcome::Unused => "it is not used",
-            ProblemOutcome::LeftOut if self.reason.ends_with(IndexedPolicy::INVALID_POLICY_SUFFIX) => {
+            ProblemOutcome::LeftOut if invalid_policy_cause(&self.reason).is_some() => {
                 "the whole policy is invalid"
             }
             ProblemOutcome::LeftOut => "this is left out",
         }
     }
+}
+
+/// An error's reason without its effect; `None` unless the error makes a whole policy invalid.
+fn invalid_policy_cause(reason: &str) -> Option<&str> {
+    let suffixes = [IndexedPolicy::INVALID_POLICY_SUFFIX, IndexedEgressPolicy::INVALID_POLICY_SUFFIX];
+    let cause = suffixes.into_iter().find_map(|suffix| reason.strip_suffix(suffix))?;
+    Some(cause.trim_end_matches(IndexedPolicy::DENY_ALL_NOTE))
 }
 
 /// Describes the problems of one object. The least important part comes last, because long messages are truncated.

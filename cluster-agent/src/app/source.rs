@@ -77,6 +77,9 @@ pub(super) async fn run_catalog_builder(
             }
             Some(SourceEvent::EndpointWatchDown(now)) => api_unreachable = now,
             Some(SourceEvent::IngressSync(sync)) => index.ingress.set_sync(sync),
+            Some(SourceEvent::EgressPoliciesUnlisted(now)) => {
+                index.set_egress_unlisted(now, &mut mesh_changes)
+            }
             None => {}
         }
         if ready {

@@ -72,6 +72,9 @@ impl ClusterIndex {
             IndexedObject::Slice(key, slice) => self.slices.get(key) != Some(slice),
             IndexedObject::Pod(key, pod) => self.pods.get(key) != Some(pod),
             IndexedObject::Policy(key, policy) => self.policies.get(key) != Some(policy),
+            IndexedObject::EgressPolicy(key, policy) => {
+                self.egress_policies.get(key).is_none_or(|old| **old != *policy)
+            }
             IndexedObject::Namespace(name, namespace) => {
                 let old = self.namespaces.get(name);
                 old.map_or(Ok(None), NamespacePart::mesh_mode) != namespace.mesh_mode()
@@ -120,11 +123,8 @@ impl ClusterIndex {
                 let pods = self.pods.iter().filter(|(_, pod)| pod.node.as_deref() == Some(name));
                 changes.pods.extend(pods.map(|(key, _)| key.clone()));
             }
-            IndexedObjectKey::Policy(key) if self.is_system(key.namespace.as_str()) => {
-                changes.pods.extend(self.pods.iter().map(|(key, _)| key.clone()));
-            }
-            IndexedObjectKey::Policy(key) => {
-                changes.pods.extend(self.pods.in_namespace(&key.namespace).map(|(key, _)| key.clone()));
+            IndexedObjectKey::Policy(key) | IndexedObjectKey::EgressPolicy(key) => {
+                changes.pods.extend(self.pods_in_scope(key).map(|(key, _)| key.clone()));
             }
             IndexedObjectKey::Export(_)
             | IndexedObjectKey::Route(_)

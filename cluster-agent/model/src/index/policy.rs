@@ -4,6 +4,7 @@
 
 mod authorizer;
 mod authorizer_cycles;
+mod egress;
 mod fields;
 mod header;
 mod invalid;
@@ -18,6 +19,7 @@ mod target;
 mod token;
 
 pub(super) use authorizer_cycles::AuthorizerPolicies;
+pub use egress::IndexedEgressPolicy;
 pub use header::header_errors;
 pub use invalid::resembles_deny_key;
 pub use key_source::KeySource;
@@ -132,8 +134,7 @@ impl IndexedPolicy {
                 "was removed; to protect pods, create a policy with another name",
             ));
         }
-        let reason = "has an empty value where the previous version had one; fill it in, or remove the field";
-        self.selector.is_emptied(&previous.selector).then(|| FieldError::new("spec.podSelector", reason))
+        self.selector.emptied_field(&previous.selector)
     }
 
     /// Whether the policy selects a pod. An endpoint without a pod has no labels, so only a namespace-wide policy applies to
@@ -166,22 +167,31 @@ impl ClusterIndex {
         namespace: &Namespace,
         labels: Option<&PodLabels>,
     ) -> Vec<(&PolicyKey, &IndexedPolicy)> {
+        self.in_scope_of(&self.policies, namespace, |policy| policy.selects(labels))
+    }
+
+    /// The policies of `namespace` and of the system namespace that satisfy `selects`.
+    fn in_scope_of<'a, P>(
+        &self,
+        all: &'a BTreeMap<PolicyKey, P>,
+        namespace: &Namespace,
+        selects: impl Fn(&P) -> bool,
+    ) -> Vec<(&'a PolicyKey, &'a P)> {
         // Fast path: most clusters have no policies, and this runs for every endpoint.
-        if self.policies.is_empty() {
+        if all.is_empty() {
             return Vec::new();
         }
         let system = Some(&self.system.0).filter(|system| *system != namespace);
         let namespaces = [Some(namespace), system].into_iter().flatten();
-        let policies = namespaces.flat_map(|scope| self.policies_in(scope));
-        policies.filter(|(_, policy)| policy.selects(labels)).collect()
+        let policies = namespaces.flat_map(|scope| in_namespace(all, scope));
+        policies.filter(|(_, policy)| selects(policy)).collect()
     }
 
     fn policies_in<'a>(
         &'a self,
         namespace: &Namespace,
     ) -> impl Iterator<Item = (&'a PolicyKey, &'a IndexedPolicy)> {
-        let first = PolicyKey { namespace: namespace.clone(), name: String::new() };
-        self.policies.range(first..).take_while(move |(key, _)| key.namespace == *namespace)
+        in_namespace(&self.policies, namespace)
     }
 
     /// The policies that restrict a pod's callers.
@@ -246,6 +256,7 @@ impl ClusterIndex {
         let mut index = ClusterIndex {
             system: self.system.clone(),
             policies: self.policies.clone(),
+            egress_policies: self.egress_policies.clone(),
             ..ClusterIndex::default()
         };
         for (key, policy) in assumed {
@@ -292,6 +303,14 @@ impl ClusterIndex {
         let services = self.slices_of.keys().filter(is_there).chain(of_pods).cloned().collect();
         AffectedKeys { services, policies: true, ..AffectedKeys::default() }
     }
+}
+
+fn in_namespace<'a, P>(
+    all: &'a BTreeMap<PolicyKey, P>,
+    namespace: &Namespace,
+) -> impl Iterator<Item = (&'a PolicyKey, &'a P)> {
+    let first = PolicyKey { namespace: namespace.clone(), name: String::new() };
+    all.range(first..).take_while(move |(key, _)| key.namespace == *namespace)
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ pub(super) struct KubernetesSourceState {
     ingress_sync: IngressSync,
     ready: bool,
     endpoint_watch_down: bool,
+    is_egress_unlisted: bool,
     pending: PendingSourceEvents,
 }
 
@@ -60,6 +61,7 @@ impl KubernetesSourceState {
             ingress_sync,
             ready: false,
             endpoint_watch_down: false,
+            is_egress_unlisted: false,
             pending: PendingSourceEvents::default(),
         }
     }
@@ -113,6 +115,12 @@ impl KubernetesSourceState {
         let sync = self.ingress_sync();
         if std::mem::replace(&mut self.ingress_sync, sync.clone()) != sync {
             events.push(SourceEvent::IngressSync(sync));
+        }
+        let egress = self.kinds.get(&Collection::from(WatchedKind::EgressPolicy));
+        let is_unlisted =
+            egress.is_some_and(|it| !matches!(it.first_list, FirstList::Pending | FirstList::Complete));
+        if std::mem::replace(&mut self.is_egress_unlisted, is_unlisted) != is_unlisted {
+            events.push(SourceEvent::EgressPoliciesUnlisted(is_unlisted));
         }
         let mut of_mesh =
             self.kinds.iter().filter(|(collection, _)| !matches!(collection.kind, WatchedKind::Ingress(_)));

@@ -20,6 +20,7 @@ pub(super) enum WatchedKind {
     Slice,
     Pod,
     Policy,
+    EgressPolicy,
     Route(ObjectKind),
     Grant,
     ForeignMesh,
@@ -54,7 +55,7 @@ impl Collection {
 
 impl WatchedKind {
     /// The kinds that every agent watches.
-    pub(super) const ALL: [WatchedKind; 15] = [
+    pub(super) const ALL: [WatchedKind; 16] = [
         WatchedKind::Namespace,
         WatchedKind::Node,
         WatchedKind::Export,
@@ -62,6 +63,7 @@ impl WatchedKind {
         WatchedKind::Slice,
         WatchedKind::Pod,
         WatchedKind::Policy,
+        WatchedKind::EgressPolicy,
         WatchedKind::Route(ObjectKind::GrpcRoute),
         WatchedKind::Route(ObjectKind::HttpRoute),
         WatchedKind::Route(ObjectKind::TlsRoute),
@@ -82,6 +84,7 @@ impl WatchedKind {
             WatchedKind::Slice => "endpointslices.discovery.k8s.io",
             WatchedKind::Pod => PODS_RESOURCE,
             WatchedKind::Policy => "accesspolicies.sealane.dev",
+            WatchedKind::EgressPolicy => "egresspolicies.sealane.dev",
             WatchedKind::Route(ObjectKind::GrpcRoute) => "grpcroutes.gateway.networking.k8s.io",
             WatchedKind::Route(ObjectKind::HttpRoute) => "httproutes.gateway.networking.k8s.io",
             WatchedKind::Route(ObjectKind::TlsRoute) => "tlsroutes.gateway.networking.k8s.io",
@@ -113,6 +116,7 @@ impl WatchedKind {
             self,
             WatchedKind::Route(_)
                 | WatchedKind::Grant
+                | WatchedKind::EgressPolicy
                 | WatchedKind::Ingress(_)
                 | WatchedKind::ForeignMesh
                 | WatchedKind::ForeignService
@@ -132,6 +136,7 @@ impl WatchedKind {
             WatchedKind::Slice => &["/apis/discovery.k8s.io/v1/endpointslices"],
             WatchedKind::Pod => &["/api/v1/pods"],
             WatchedKind::Policy => &["/apis/sealane.dev/v1alpha1/accesspolicies"],
+            WatchedKind::EgressPolicy => &["/apis/sealane.dev/v1alpha1/egresspolicies"],
             WatchedKind::Route(ObjectKind::GrpcRoute) => &["/apis/gateway.networking.k8s.io/v1/grpcroutes"],
             WatchedKind::Route(ObjectKind::HttpRoute) => &["/apis/gateway.networking.k8s.io/v1/httproutes"],
             WatchedKind::Route(ObjectKind::TlsRoute) => &[
@@ -205,6 +210,9 @@ impl WatchedKind {
                 IndexedObjectKey::Route(ObjectKey { kind, namespace: namespace()?, name: own() })
             }
             WatchedKind::Grant => IndexedObjectKey::Grant(GrantKey { namespace: namespace()?, name: own() }),
+            WatchedKind::EgressPolicy => {
+                IndexedObjectKey::EgressPolicy(PolicyKey { namespace: namespace()?, name: own() })
+            }
             WatchedKind::Policy => {
                 IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name: own() })
             }

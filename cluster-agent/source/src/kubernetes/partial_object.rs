@@ -147,6 +147,18 @@ pub(super) struct SlimAccessPolicy {
     rest: serde_json::Map<String, serde_json::Value>,
 }
 
+impl SlimAccessPolicy {
+    fn into_object(self) -> AccessPolicyObject {
+        let header_flaws = header_errors(&self.rest);
+        AccessPolicyObject { metadata: self.metadata.into_object_meta(), spec: self.spec, header_flaws }
+    }
+}
+
+/// An EgressPolicy has the same top-level fields.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(transparent)]
+pub(super) struct SlimEgressPolicy(SlimAccessPolicy);
+
 impl SlimObject for SlimNamespace {
     const KIND: WatchedKind = WatchedKind::Namespace;
 
@@ -274,11 +286,21 @@ impl SlimObject for SlimAccessPolicy {
     }
 
     fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
-        let header_flaws = header_errors(&self.rest);
-        let object =
-            AccessPolicyObject { metadata: self.metadata.into_object_meta(), spec: self.spec, header_flaws };
-        index::IndexedPolicy::reduce(object, field_errors)
+        index::IndexedPolicy::reduce(self.into_object(), field_errors)
             .map(|(key, part)| Some(IndexedObject::Policy(key, part)))
+    }
+}
+
+impl SlimObject for SlimEgressPolicy {
+    const KIND: WatchedKind = WatchedKind::EgressPolicy;
+
+    fn metadata(&self) -> &SlimMetadata {
+        &self.0.metadata
+    }
+
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+        index::IndexedEgressPolicy::reduce(self.0.into_object(), field_errors)
+            .map(|(key, policy)| Some(IndexedObject::EgressPolicy(key, policy)))
     }
 }
 

@@ -12,9 +12,9 @@ use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
 use sealane_agent_model::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
-    EndpointsPart, FieldError, FieldErrors, GrantKey, IndexedObject, IndexedObjectKey, IndexedPolicy,
-    LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject, PolicyKey,
-    ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey,
+    EndpointsPart, FieldError, FieldErrors, GrantKey, IndexedEgressPolicy, IndexedObject, IndexedObjectKey,
+    IndexedPolicy, LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject,
+    PolicyKey, ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey,
     describe_parse_error, invalid_field_path, non_empty, service,
 };
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
@@ -78,7 +78,7 @@ pub(super) struct RetainedObjects {
     objects: BTreeSet<IndexedObjectKey>,
     names: BTreeSet<String>,
     all: bool,
-    /// Whether all of the file's AccessPolicies are retained. Any error may hide a policy, and a policy that disappears
+    /// Whether all of the file's policies are retained. Any error may hide a policy, and a policy that disappears
     /// leaves its pods unprotected.
     policies: bool,
 }
@@ -102,7 +102,7 @@ impl RetainedObjects {
             object.split_once(' ').is_some_and(|(_kind, name)| self.names.contains(name))
         };
         self.all
-            || (self.policies && matches!(key, IndexedObjectKey::Policy(_)))
+            || (self.policies && key.is_policy())
             || self.objects.contains(key)
             || (!self.names.is_empty() && is_named())
     }
@@ -418,15 +418,12 @@ fn parse_object(
             Some(IndexedObject::Export(key, export))
         }
         ManifestKind::Policy => {
-            let fields = untyped(text).map_err(|error| template_error(text).unwrap_or(error))?;
-            let (key, policy) =
-                reduce_lenient(text, field_errors, |object: AccessPolicyObject, field_errors| {
-                    IndexedPolicy::reduce(
-                        AccessPolicyObject { header_flaws: header_errors(&fields), ..object },
-                        field_errors,
-                    )
-                })?;
+            let (key, policy) = reduce_policy(text, field_errors, IndexedPolicy::reduce)?;
             Some(IndexedObject::Policy(key, policy))
+        }
+        ManifestKind::EgressPolicy => {
+            let (key, policy) = reduce_policy(text, field_errors, IndexedEgressPolicy::reduce)?;
+            Some(IndexedObject::EgressPolicy(key, policy))
         }
         ManifestKind::Route(kind) => {
             let (metadata, spec) = metadata_and_spec(text)?;
@@ -446,6 +443,17 @@ fn parse_object(
             let (key, service) = reduce_foreign(text, ForeignServiceSpec::parse)?;
             Some(IndexedObject::ForeignService(key, service))
         }
+    })
+}
+
+fn reduce_policy<R>(
+    text: &str,
+    field_errors: &mut FieldErrors,
+    reduce: fn(AccessPolicyObject, &mut FieldErrors) -> Result<R, FieldError>,
+) -> Result<R, FieldError> {
+    let fields = untyped(text).map_err(|error| template_error(text).unwrap_or(error))?;
+    reduce_lenient(text, field_errors, |object: AccessPolicyObject, field_errors| {
+        reduce(AccessPolicyObject { header_flaws: header_errors(&fields), ..object }, field_errors)
     })
 }
 
@@ -496,6 +504,7 @@ enum ManifestKind {
     Endpoints,
     Export,
     Policy,
+    EgressPolicy,
     Route(ObjectKind),
     Ingress(IngressKind),
     Grant,
@@ -539,10 +548,11 @@ impl DocumentHeader {
             ("sealane.dev/v1alpha1", "AccessPolicy") => ManifestKind::Policy,
             ("sealane.dev/v1alpha1", "ForeignMesh") => ManifestKind::ForeignMesh,
             ("sealane.dev/v1alpha1", "ForeignService") => ManifestKind::ForeignService,
-            (_, "AccessPolicy") => {
+            ("sealane.dev/v1alpha1", "EgressPolicy") => ManifestKind::EgressPolicy,
+            (_, kind) if kind == "AccessPolicy" || self.is_egress_policy() => {
                 return Err(FieldError::new(
                     "apiVersion",
-                    "must be sealane.dev/v1alpha1 for an AccessPolicy",
+                    format!("must be sealane.dev/v1alpha1 for an {kind}"),
                 ));
             }
             (_, kind @ ("TrafficPolicy" | "ForeignMesh" | "ForeignService")) if self.is_sealane_group() => {
@@ -558,7 +568,7 @@ impl DocumentHeader {
             (_, kind) if self.resembles_policy() => {
                 let reason = format!(
                     "{kind:?} is not a kind that the agent reads; a policy is a sealane.dev/v1alpha1 AccessPolicy. \
-                     That group also has TrafficPolicy, ForeignMesh and ForeignService"
+                     That group also has EgressPolicy, TrafficPolicy, ForeignMesh and ForeignService"
                 );
                 return Err(FieldError::new("kind", reason));
             }
@@ -627,11 +637,25 @@ impl DocumentHeader {
         self.api_version.to_lowercase().starts_with("sealane.")
     }
 
+    /// Whether the document is an EgressPolicy, perhaps with a wrong `apiVersion`. Other projects have a kind of that name too.
+    fn is_egress_policy(&self) -> bool {
+        let group = self.api_version.split_once('.');
+        self.kind == "EgressPolicy"
+            && (self.is_sealane_group() || group.is_none_or(|(name, _)| is_likely_typo(name, "sealane")))
+    }
+
     /// Whether the document is an AccessPolicy, perhaps misspelled. Any unknown kind in Sealane's API group counts as one.
     fn resembles_policy(&self) -> bool {
         (self.is_sealane_group()
-            && !["Admission", "AdmissionList", "TrafficPolicy", "ForeignMesh", "ForeignService"]
-                .contains(&self.kind.as_str()))
+            && ![
+                "Admission",
+                "AdmissionList",
+                "EgressPolicy",
+                "TrafficPolicy",
+                "ForeignMesh",
+                "ForeignService",
+            ]
+            .contains(&self.kind.as_str()))
             || ["accesspolicy", "accesspolicies"]
                 .iter()
                 .any(|kind| is_likely_typo(&self.kind.to_lowercase(), kind))
@@ -688,6 +712,9 @@ impl DocumentHeader {
             return Some(IndexedObjectKey::Ingress(kind, ObjectName { namespace, name }));
         }
         match self.kind.as_str() {
+            "EgressPolicy" => {
+                Some(IndexedObjectKey::EgressPolicy(PolicyKey { namespace: namespace()?, name }))
+            }
             _ if self.resembles_policy() => {
                 Some(IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name }))
             }

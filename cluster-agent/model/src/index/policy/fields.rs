@@ -95,7 +95,17 @@ impl<'a> Fields<'a> {
         name: &str,
         parse: impl Fn(T) -> Result<R, E>,
     ) -> Result<Vec<R>, FieldError> {
-        self.items(name, MAX_LIST_ITEMS, |path, item| parse_scalar(&path, item, &parse))
+        self.list_up_to(name, MAX_LIST_ITEMS, parse)
+    }
+
+    /// Like [`Self::list`], with another limit.
+    pub(super) fn list_up_to<T: Deserialize<'a>, R, E: Display>(
+        &self,
+        name: &str,
+        limit: usize,
+        parse: impl Fn(T) -> Result<R, E>,
+    ) -> Result<Vec<R>, FieldError> {
+        self.items(name, limit, |path, item| parse_scalar(&path, item, &parse))
     }
 
     /// An empty list is an error: it looks as if it matched nothing, but would match everything.

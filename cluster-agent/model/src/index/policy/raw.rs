@@ -49,15 +49,9 @@ impl IndexedPolicy {
             (PolicyTarget::of_spec(&written), check_target_ref(&written, &key.namespace).err());
         let mut spec = PolicySpecParser::of(written);
         spec.errors.extend(target_error);
-        // The default `mode`, `Enforce`, is the strictest one, so a `null` mode is safe to treat as unset.
-        spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
         let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
-        let mode = spec.take_enum(
-            "mode",
-            [("Enforce", PolicyMode::Enforce), ("Audit", PolicyMode::Audit)],
-            PolicyMode::Enforce,
-        );
+        let mode = spec.mode();
         let mtls_modes = [
             ("Permissive", PodMtlsMode::Permissive),
             ("Audit", PodMtlsMode::Audit),
@@ -69,7 +63,6 @@ impl IndexedPolicy {
         rule_parser.is_for_gateway = spec.fields.remove("targetRef").is_some() && !rule_parser.is_for_exit;
         let rules = spec.rules(&mut rule_parser);
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
-        let mode = mode.unwrap_or(PolicyMode::Enforce);
         let access = |rules| AccessPolicy { name: key.to_string(), mode, rules };
         let mut policy = IndexedPolicy {
             target,
@@ -92,17 +85,21 @@ impl IndexedPolicy {
     }
 }
 
-/// The parser state for an AccessPolicy's spec: the fields not parsed yet, and the errors so far.
-struct PolicySpecParser {
-    fields: Map<String, Value>,
-    errors: FieldErrors,
+/// The parser state for a policy's spec: the fields not parsed yet, and the errors so far.
+pub(super) struct PolicySpecParser {
+    pub(super) fields: Map<String, Value>,
+    pub(super) errors: FieldErrors,
 }
 
 impl PolicySpecParser {
-    fn of(spec: Value) -> Self {
+    pub(super) fn of(spec: Value) -> Self {
         match spec {
             Value::Null => PolicySpecParser { fields: Map::new(), errors: FieldErrors::new() },
-            Value::Object(fields) => PolicySpecParser { fields, errors: FieldErrors::new() },
+            Value::Object(mut fields) => {
+                // The default `mode`, `Enforce`, is the strictest one, so a `null` mode is safe to treat as unset.
+                fields.retain(|name, value| name != "mode" || !value.is_null());
+                PolicySpecParser { fields, errors: FieldErrors::new() }
+            }
             _ => {
                 let flaw = FieldError::new("spec", "must be an object with fields");
                 PolicySpecParser { fields: Map::new(), errors: vec![flaw] }
@@ -112,7 +109,7 @@ impl PolicySpecParser {
 
     /// Parses `podSelector`. An invalid selector selects all pods. Call this before parsing the other spec fields: the check
     /// for misplaced fields needs them.
-    fn selector(&mut self, meta: &ObjectMeta) -> PodSelector {
+    pub(super) fn selector(&mut self, meta: &ObjectMeta) -> PodSelector {
         let is_empty =
             |v: &Value| v.as_object().is_some_and(Map::is_empty) || v.as_array().is_some_and(Vec::is_empty);
         let written = self.fields.get("podSelector").and_then(Value::as_object);
@@ -134,8 +131,13 @@ impl PolicySpecParser {
         })
     }
 
+    pub(super) fn mode(&mut self) -> PolicyMode {
+        let modes = [("Enforce", PolicyMode::Enforce), ("Audit", PolicyMode::Audit)];
+        self.take_enum("mode", modes, PolicyMode::Enforce).unwrap_or(PolicyMode::Enforce)
+    }
+
     /// Removes and parses a spec field. Returns the default if the field is missing or has the wrong type.
-    fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
+    pub(super) fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         match self.fields.remove(name) {
             None => T::default(),
             Some(Value::Null) => {
@@ -211,7 +213,7 @@ impl PolicySpecParser {
 
     /// Returns all errors in the AccessPolicy's spec. Unknown fields are errors too, since they may have been meant to
     /// restrict access.
-    fn finish(mut self) -> FieldErrors {
+    pub(super) fn finish(mut self) -> FieldErrors {
         let unknown = self.fields.keys().map(|name| {
             FieldError::new(format!("spec.{name}"), "is not a field that this version of Sealane knows")
         });

@@ -204,7 +204,7 @@ fn sole_object<'a>(rule: &Fields<'a>, name: &str) -> Result<Option<Fields<'a>>, 
     }
 }
 
-fn address_range(text: &str) -> Result<Cidr, ValueError> {
+pub(super) fn address_range(text: &str) -> Result<Cidr, ValueError> {
     let range: Cidr = text
         .parse()
         .map_err(|_| ValueError::Expected("a CIDR range such as 192.0.2.0/24 or 192.0.2.7/32"))?;

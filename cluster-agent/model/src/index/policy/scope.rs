@@ -40,7 +40,8 @@ impl ClusterIndex {
     }
 
     /// The Services that a policy with this key and this selector would select.
-    pub(crate) fn services_matching(&self, key: &PolicyKey, selector: &PodSelector) -> BTreeSet<ServiceKey> {
+    #[must_use]
+    pub fn services_matching(&self, key: &PolicyKey, selector: &PodSelector) -> BTreeSet<ServiceKey> {
         if selector.is_empty() {
             return self.services_in_scope(key).cloned().collect();
         }

@@ -1,5 +1,6 @@
 //! The label selector that decides which pods a policy applies to.
 
+use crate::index::FieldError;
 use sealane_agent_ingress::label_selector::{LabelRequirement, SelectorOperator};
 use sealane_core::text::is_likely_typo;
 use serde::Deserialize;
@@ -110,6 +111,13 @@ impl PodSelector {
             **own_key == **key && is_typo(own_value, value) || **own_value == **value && is_typo(own_key, key)
         })?;
         Some(format!("{key}={value}"))
+    }
+
+    /// The error for a part that had a value in `previous` and is now empty, as an unset template variable leaves it.
+    #[must_use]
+    pub fn emptied_field(&self, previous: &PodSelector) -> Option<FieldError> {
+        let reason = "has an empty value where the previous version had one; fill it in, or remove the field";
+        self.is_emptied(previous).then(|| FieldError::new("spec.podSelector", reason))
     }
 
     /// Whether the selector has `{}`, `[]` or `""` where its previous version had a value.

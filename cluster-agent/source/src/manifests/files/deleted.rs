@@ -1,23 +1,22 @@
-//! The AccessPolicies of deleted files. They stay in effect while another manifest is unreadable and may be their new
+//! The policies of deleted files. They stay in effect while another manifest is unreadable and may be their new
 //! location: an error combined with a rename must not open access.
 
 use super::{ManifestDirectory, ManifestFileState, file_problem};
 use crate::{ProblemOutcome, SourceProblem};
-use sealane_agent_model::index::IndexedObjectKey;
 use std::time::Instant;
 
-const RETAINED_POLICIES_REASON: &str = "was deleted, but its AccessPolicies stay in effect while another manifest cannot be read; \
+const RETAINED_POLICIES_REASON: &str = "was deleted, but its policies stay in effect while another manifest cannot be read; \
                       correct or delete that manifest";
 
 impl ManifestDirectory {
-    /// Forgets a deleted file, except for its AccessPolicies. [`ManifestDirectory::release_deleted_policies`] decides when
+    /// Forgets a deleted file, except for its policies. [`ManifestDirectory::release_deleted_policies`] decides when
     /// to drop them.
     pub(super) fn delete(
         &mut self,
         name: String,
         ManifestFileState { mut parts, policy_text, missing_since, .. }: ManifestFileState,
     ) {
-        parts.retain(|key, _| matches!(key, IndexedObjectKey::Policy(_)));
+        parts.retain(|key, _| key.is_policy());
         if parts.is_empty() {
             return self.queue_backup(name, None);
         }
@@ -30,7 +29,7 @@ impl ManifestDirectory {
         self.deleted_with_policies.insert(name);
     }
 
-    /// Drops the AccessPolicies of deleted files. Keeps those that no other file describes while some manifest is
+    /// Drops the policies of deleted files. Keeps those that no other file describes while some manifest is
     /// unreadable, since they may have moved there.
     pub(super) fn release_deleted_policies(&mut self) {
         if self.deleted_with_policies.is_empty() {
@@ -53,5 +52,8 @@ impl ManifestDirectory {
 
 fn may_hide_policy(problem: &SourceProblem) -> bool {
     problem.outcome != ProblemOutcome::LeftOut
-        && problem.object.as_ref().is_none_or(|object| object.starts_with("AccessPolicy "))
+        && problem
+            .object
+            .as_ref()
+            .is_none_or(|object| object.starts_with("AccessPolicy ") || object.starts_with("EgressPolicy "))
 }

@@ -1,0 +1,106 @@
+//! EgressPolicies (`sealane.dev/v1alpha1`): which destinations outside the cluster a pod may connect to.
+//!
+//! Invariant: an invalid policy keeps its mode and has no rules, so it allows nothing.
+
+mod rule;
+
+use super::header::misplaced_labels;
+use super::raw::PolicySpecParser;
+use super::{AccessPolicyObject, PodLabels, PodSelector, PolicyKey};
+use crate::index::last_applied::spec_with_nulls;
+use crate::index::{ClusterIndex, FieldError, FieldErrors, MeshChanges, name_of, namespace_of};
+use sealane_core::name::Namespace;
+use sealane_route::access::PolicyMode;
+use sealane_route::egress::{EgressPolicy, EgressRule, EgressTable};
+use std::sync::Arc;
+
+/// The fields of an EgressPolicy that the agent uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IndexedEgressPolicy {
+    /// Selects the pods that the policy applies to, in its namespace or in the whole cluster.
+    pub selector: PodSelector,
+    /// Whether other destinations are refused or only reported.
+    pub mode: PolicyMode,
+    /// The allowed destinations.
+    pub rules: Arc<[EgressRule]>,
+    /// Validation errors, for the policy's author.
+    pub errors: Vec<String>,
+    /// The policy's generation, if it has one.
+    pub generation: Option<i64>,
+    /// The `spec` as JSON, for the history.
+    pub spec: Arc<str>,
+}
+
+impl IndexedEgressPolicy {
+    /// The Kubernetes kind.
+    pub const KIND: &str = "EgressPolicy";
+    /// The suffix of every error that makes a policy invalid.
+    pub const INVALID_POLICY_SUFFIX: &str = "; until this is corrected the policy allows nothing";
+
+    /// Reduces a policy. Outside its `spec` it has the fields of an AccessPolicy.
+    ///
+    /// # Errors
+    /// Fails if the name is missing or the namespace is invalid.
+    pub fn reduce(
+        object: AccessPolicyObject,
+        field_errors: &mut FieldErrors,
+    ) -> Result<(PolicyKey, Self), FieldError> {
+        let meta = object.metadata;
+        let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
+        let written = object.spec.map(|stored| spec_with_nulls(&meta, stored)).unwrap_or_default();
+        let spec_json = written.to_string().into();
+        let mut spec = PolicySpecParser::of(written);
+        let (selector, mode) = (spec.selector(&meta), spec.mode());
+        let rules = rule::parse_rules(&mut spec, &key.namespace);
+        let found = [object.header_flaws, misplaced_labels(&meta, true), spec.finish()].concat();
+        let policy = IndexedEgressPolicy {
+            selector,
+            mode,
+            rules: if found.is_empty() { rules.into() } else { Arc::default() },
+            errors: found.iter().map(ToString::to_string).collect(),
+            generation: meta.generation,
+            spec: spec_json,
+        };
+        field_errors.extend(found.into_iter().map(|FieldError { field, reason }| {
+            FieldError::new(field, format!("{reason}{}", Self::INVALID_POLICY_SUFFIX))
+        }));
+        Ok((key, policy))
+    }
+}
+
+impl ClusterIndex {
+    /// The EgressPolicies that select a pod in `namespace`, including those of the ceiling.
+    #[must_use]
+    pub fn egress_policies_of(
+        &self,
+        namespace: &Namespace,
+        labels: &PodLabels,
+    ) -> Vec<(&PolicyKey, &Arc<IndexedEgressPolicy>)> {
+        self.in_scope_of(&self.egress_policies, namespace, |policy| policy.selector.selects(labels))
+    }
+
+    /// The strictest mode of these policies; `None` if there is none.
+    #[must_use]
+    pub fn egress_mode_of(&self, namespace: &Namespace, labels: &PodLabels) -> Option<PolicyMode> {
+        self.egress_policies_of(namespace, labels).into_iter().map(|(_, policy)| policy.mode).min()
+    }
+
+    /// The table by which the proxy of such a pod decides. It copies every host, so do not build one for each pod.
+    #[must_use]
+    pub fn egress_from(&self, namespace: &Namespace, labels: &PodLabels) -> EgressTable {
+        let policies =
+            self.egress_policies_of(namespace, labels).into_iter().map(|(key, policy)| EgressPolicy {
+                name: key.to_string(),
+                mode: policy.mode,
+                is_ceiling: self.is_system(key.namespace.as_str()),
+                rules: policy.rules.to_vec(),
+            });
+        EgressTable::new(policies.collect())
+    }
+
+    /// Records whether the agent runs without a list of the EgressPolicies. Proxies then keep the policies that they have.
+    pub fn set_egress_unlisted(&mut self, is_unlisted: bool, changes: &mut MeshChanges) {
+        self.is_egress_unlisted = is_unlisted;
+        changes.pods.extend(self.pods.iter().map(|(key, _)| key.clone()));
+    }
+}
