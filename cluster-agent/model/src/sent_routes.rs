@@ -52,8 +52,8 @@ pub struct SentRoutes {
     backend_users: MultiMap<ServiceKey, ServiceKey>,
     /// For a gateway: the imports without gateway ports that it has as backends or as authorizers.
     backend_imports: BTreeMap<ServiceKey, Arc<GatewayImport>>,
-    /// The imports that the proxy's policies name as authorizers.
-    authorizer_imports: BTreeSet<ServiceKey>,
+    /// The imports that the proxy's policies name as authorizers or exits.
+    policy_imports: BTreeSet<ServiceKey>,
     /// The imports that have joined or left that set since the last delta.
     changed_authorizers: BTreeSet<ServiceKey>,
 }
@@ -87,21 +87,21 @@ impl SentRoutes {
             rate_limits: BTreeMap::new(),
             backend_users: MultiMap::default(),
             backend_imports: BTreeMap::new(),
-            authorizer_imports: BTreeSet::new(),
+            policy_imports: BTreeSet::new(),
             changed_authorizers: BTreeSet::new(),
         }
     }
 
-    /// The imports that the proxy's policies name as authorizers.
+    /// The imports that the proxy's policies name as authorizers or exits.
     #[must_use]
-    pub fn authorizer_imports(&self) -> &BTreeSet<ServiceKey> {
-        &self.authorizer_imports
+    pub fn policy_imports(&self) -> &BTreeSet<ServiceKey> {
+        &self.policy_imports
     }
 
     /// Sets these imports for the next delta. Returns whether they changed.
-    pub fn set_authorizer_imports(&mut self, imports: BTreeSet<ServiceKey>) -> bool {
-        self.changed_authorizers.extend(imports.symmetric_difference(&self.authorizer_imports).cloned());
-        self.authorizer_imports = imports;
+    pub fn set_policy_imports(&mut self, imports: BTreeSet<ServiceKey>) -> bool {
+        self.changed_authorizers.extend(imports.symmetric_difference(&self.policy_imports).cloned());
+        self.policy_imports = imports;
         !self.changed_authorizers.is_empty()
     }
 
@@ -115,7 +115,7 @@ impl SentRoutes {
         let RouteReceiver::Ingress(backends) = &self.receiver else { return all.clone() };
         let import = |service: &ServiceKey| Some((service.clone(), all.outbound.get(service)?.clone()));
         let mut selected = SharedProxyConfig::clone(all);
-        selected.outbound = backends.union(&self.authorizer_imports).filter_map(import).collect();
+        selected.outbound = backends.union(&self.policy_imports).filter_map(import).collect();
         Arc::new(selected)
     }
 
@@ -265,7 +265,7 @@ impl SentRoutes {
         let mut changes = Vec::new();
         for service in affected {
             let has_ports = now.gateway_imports.all().contains_key(service);
-            let is_authorizer = self.authorizer_imports.contains(service);
+            let is_authorizer = self.policy_imports.contains(service);
             let is_backend = self.backend_users.contains_key(service);
             let is_needed = !has_ports && (is_authorizer || is_backend);
             let import = now.outbound.get(service).filter(|_| is_needed).map(|outbound| {

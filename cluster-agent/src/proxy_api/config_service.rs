@@ -132,6 +132,7 @@ impl ConnectedProxy {
     fn downgrade(&self, delta: &mut wire::ProxyDelta) {
         required_features::downgrade(delta, &self.hello);
         downgrade_traffic_policies(delta, &self.hello);
+        delta.own_egress.take_if(|_| !hello::has_feature(&self.hello, hello::FEATURE_EGRESS));
         if !self.supports_long_names {
             compat::downgrade_proxy_config(delta);
         }
@@ -293,7 +294,7 @@ impl ConfigService {
             .subscriber
             .as_ref()
             .filter(|_| looks_up_imports)
-            .map(|it| it.select_imports(now, sent.authorizer_imports()));
+            .map(|it| it.select_imports(now, sent.policy_imports()));
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         sent.next_delta(&index, &self.own, selected.as_ref().unwrap_or(now))
     }
@@ -436,7 +437,7 @@ impl ConfigService {
                     ..wire::ProxyDelta::default()
                 };
                 pod_access.extend(&mut delta);
-                authorizers.extend(&mut delta, &mut last_sent, &now);
+                authorizers.extend(&mut delta, &mut last_sent, &now, pod_access.egress());
                 self.finish_delta(proxy, &mut delta, local)?;
                 permit.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);
@@ -588,6 +589,7 @@ impl ConfigService {
             hello::FEATURE_REQUESTS,
             hello::FEATURE_PROXY_ERRORS,
             hello::FEATURE_DENY_RULES,
+            hello::FEATURE_EGRESS,
         ];
         hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {

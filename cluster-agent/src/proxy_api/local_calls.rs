@@ -177,15 +177,15 @@ impl Subscriber {
         self.stream.update(|state| state.add_test_call_import(service));
     }
 
-    /// The configuration with only the imports that the proxy has looked up, or asks as authorizers.
+    /// The configuration with only the imports that the proxy has looked up, or that its policies name.
     pub(super) fn select_imports(
         &self,
         config: &Arc<SharedProxyConfig>,
-        authorizers: &BTreeSet<ServiceKey>,
+        of_policies: &BTreeSet<ServiceKey>,
     ) -> Arc<SharedProxyConfig> {
         let mut imports = lock(&self.registry.imports);
         imports.update(config);
-        Arc::new(lock(&self.stream.state).select_imports(&imports, authorizers))
+        Arc::new(lock(&self.stream.state).select_imports(&imports, of_policies))
     }
 
     /// Whether a further delta is due.

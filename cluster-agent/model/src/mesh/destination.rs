@@ -77,7 +77,11 @@ pub fn local_destination(
             .map(Kind::Pod)
             .or_else(|| port_mappings(index, own, address).map(Kind::PortMappings)),
     };
-    wire::LocalDestination { address: field::address_bytes(address), kind }
+    wire::LocalDestination {
+        address: field::address_bytes(address),
+        kind,
+        in_cluster: index.is_cluster_address(address),
+    }
 }
 
 /// The routes of `parent` for a sidecar, with the endpoints of their local backends.
@@ -116,7 +120,11 @@ fn backend_destinations(
             is_ipv4: address.is_ipv4(),
         });
         let kind = lookup.map(|lookup| Kind::Service(lookup.to_wire(MAX_ENDPOINTS / backends.len())));
-        wire::LocalDestination { address: field::address_bytes(address), kind }
+        wire::LocalDestination {
+            address: field::address_bytes(address),
+            kind,
+            in_cluster: index.is_cluster_address(address),
+        }
     };
     backends.iter().map(destination).collect()
 }

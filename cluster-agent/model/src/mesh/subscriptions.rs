@@ -149,13 +149,13 @@ impl LocalCallsState {
     pub fn select_imports(
         &mut self,
         imports: &ImportIndex,
-        authorizers: &BTreeSet<ServiceKey>,
+        of_policies: &BTreeSet<ServiceKey>,
     ) -> SharedProxyConfig {
         if self.import_lookups.as_ref() != Some(imports.lookups()) {
             self.import_lookups = Some(imports.lookups().clone());
             self.is_config_stale = true;
         }
-        imports.select(self.addresses(), self.test_call_imports.iter().chain(authorizers))
+        imports.select(self.addresses(), self.test_call_imports.iter().chain(of_policies))
     }
 
     /// Adds an import that a test call needs to the selected ones.
@@ -242,7 +242,11 @@ impl LocalCallsState {
         address: IpAddr,
     ) -> wire::LocalDestination {
         let Some(caller) = &self.caller else {
-            return wire::LocalDestination { address: field::address_bytes(address), kind: None };
+            return wire::LocalDestination {
+                address: field::address_bytes(address),
+                kind: None,
+                in_cluster: index.is_cluster_address(address),
+            };
         };
         let mut destination = local_destination(index, own, caller, address);
         if self.supports_routes

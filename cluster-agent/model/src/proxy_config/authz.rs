@@ -45,14 +45,17 @@ pub(crate) fn policies(access: &AccessTable) -> Vec<wire::AccessPolicy> {
     access.policies().iter().map(|access| policy(access)).collect()
 }
 
-fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
-    let mode = match access.mode {
+pub(super) fn mode(mode: PolicyMode) -> wire::AccessMode {
+    match mode {
         PolicyMode::Enforce => wire::AccessMode::Enforce,
         PolicyMode::Audit => wire::AccessMode::Audit,
-    };
+    }
+}
+
+fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
     let rules: Vec<_> = access.rules.iter().map(rule).collect();
     let required_features = required_features::of_rules(&rules).into_iter().map(str::to_owned).collect();
-    wire::AccessPolicy { name: access.name.clone(), mode: mode.into(), rules, required_features }
+    wire::AccessPolicy { name: access.name.clone(), mode: mode(access.mode).into(), rules, required_features }
 }
 
 fn rule(rule: &AccessRule) -> wire::AccessRule {

@@ -1,14 +1,14 @@
 //! The policies that a proxy needs besides those in its exports, because connections outlive exports. Pure.
 
-use super::ProxyConfigRole;
 use super::authz::{self, PolicyList};
+use super::{PodEgress, ProxyConfigRole};
 use crate::index::ClusterIndex;
 use crate::index::policy::{PodMtlsMode, PolicySubject};
 use sealane_core::name::PodUid;
 use sealane_proto::agent::v1 as wire;
 use sealane_route::access::AccessTable;
 
-/// What one proxy is told about the policies of pods, in every delta.
+/// What one proxy is told about the policies of pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SentPodAccess {
     /// The UID of the proxy's pod, if its certificate has one.
@@ -19,6 +19,10 @@ pub struct SentPodAccess {
     own: Option<AccessTable>,
     /// The policies of the pods that a gateway has asked for.
     unlisted: Vec<(String, AccessTable)>,
+    /// The EgressPolicies of a sidecar's pod.
+    egress: Option<PodEgress>,
+    /// Their last sent version. They can be large, so only a change sends them again.
+    sent_egress: Option<PodEgress>,
 }
 
 impl SentPodAccess {
@@ -38,7 +42,8 @@ impl SentPodAccess {
     ///
     /// The application of a deleted pod may still run, so its proxy keeps the last policies. Only a gateway gets `unlisted_pods`.
     pub fn update(&mut self, index: &ClusterIndex, role: &ProxyConfigRole, unlisted_pods: &[String]) -> bool {
-        let mut now = SentPodAccess::new(self.uid.clone());
+        let mut now =
+            SentPodAccess { sent_egress: self.sent_egress.clone(), ..SentPodAccess::new(self.uid.clone()) };
         match role {
             ProxyConfigRole::Gateway => {
                 let answer =
@@ -56,6 +61,7 @@ impl SentPodAccess {
                 };
                 now.mtls = index.mtls_of(&key.namespace, pod).map(|(_, mtls)| mtls);
                 now.own = Some(index.access_to(&key.namespace, Some(pod)));
+                now.egress = PodEgress::of(index, &key.namespace, &pod.labels);
             }
         }
         std::mem::replace(self, now) != *self
@@ -66,8 +72,17 @@ impl SentPodAccess {
         self.own.replace(access.clone()).as_ref() != Some(access)
     }
 
+    /// The EgressPolicies of a sidecar's pod.
+    #[must_use]
+    pub fn egress(&self) -> Option<&PodEgress> {
+        self.egress.as_ref()
+    }
+
     /// Adds the policies to a delta.
-    pub fn extend(&self, delta: &mut wire::ProxyDelta) {
+    pub fn extend(&mut self, delta: &mut wire::ProxyDelta) {
+        if std::mem::replace(&mut self.sent_egress, self.egress.clone()) != self.egress {
+            delta.own_egress = self.egress.as_ref().map(PodEgress::to_wire);
+        }
         delta.set_mtls(authz::mtls(self.mtls));
         delta.own_access = self.own.as_ref().map(|own| wire::OwnAccess { policies: authz::policies(own) });
         if !self.unlisted.is_empty() {

@@ -4,7 +4,7 @@ use super::authz::DeniedCalls;
 use crate::index::IndexedPolicy;
 use sealane_core::name::PodKey;
 use sealane_proto::federation::v1::Hello;
-use sealane_proto::hello::{FEATURE_TRAFFIC_POLICY_V2, has_feature};
+use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_TRAFFIC_POLICY_V2, has_feature};
 use sealane_proto::required_features;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ pub struct ProxyStatus {
     /// Whether the proxy is too old for routes, TrafficPolicies, and access rules with methods or paths.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
-    /// Which of the later features of AccessPolicies and TrafficPolicies the proxy lacks.
+    /// Which of the later features of policies the proxy lacks.
     #[serde(skip)]
     pub missing_features: Vec<&'static str>,
     /// Whether the proxy is a worker of the node proxy.
@@ -59,7 +59,8 @@ impl ProxyStatus {
     /// The value of `missing_features` for a proxy with this hello.
     #[must_use]
     pub fn features_missing_from(hello: &Hello) -> Vec<&'static str> {
-        let all = required_features::WITH_CAPTURE.into_iter().chain([FEATURE_TRAFFIC_POLICY_V2]);
+        let all =
+            required_features::WITH_CAPTURE.into_iter().chain([FEATURE_TRAFFIC_POLICY_V2, FEATURE_EGRESS]);
         all.filter(|feature| !has_feature(hello, feature)).collect()
     }
 

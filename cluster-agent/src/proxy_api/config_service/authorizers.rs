@@ -1,11 +1,11 @@
-//! Sends a proxy the Services and the imports that its policies name as authorizers.
+//! Sends a proxy the Services and the imports that its policies name as authorizers, and the imports of its exits.
 //!
 //! Invariant: they arrive in the same delta as the policy, so no request fails in between.
 
 use super::{ConfigService, ConnectedProxy};
 use futures::future::select_all;
 use sealane_agent_model::mesh::authorizer_services;
-use sealane_agent_model::proxy_config::{SentRules, SharedProxyConfig};
+use sealane_agent_model::proxy_config::{PodEgress, SentRules, SharedProxyConfig};
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
@@ -61,6 +61,7 @@ impl<'a> AuthorizerSubscriber<'a> {
         delta: &mut wire::ProxyDelta,
         sent: &mut SentRoutes,
         now: &Arc<SharedProxyConfig>,
+        egress: Option<&PodEgress>,
     ) {
         if !has_feature(&self.proxy.hello, FEATURE_AUTHORIZERS) {
             return;
@@ -76,7 +77,9 @@ impl<'a> AuthorizerSubscriber<'a> {
         if std::mem::take(&mut self.is_unsent) {
             delta.authorizers = Some(wire::AuthorizerServices { services: self.services.clone() });
         }
-        if sent.set_authorizer_imports(self.named_by_rules(true)) {
+        let mut imports = self.named_by_rules(true);
+        imports.extend(egress.into_iter().flat_map(PodEgress::exits).cloned());
+        if sent.set_policy_imports(imports) {
             let (upserts, deletes) = self.agent.items_delta(self.proxy, sent, now);
             let replaced: Vec<_> =
                 upserts.iter().filter_map(import_key).chain(deletes.iter().cloned()).collect();

@@ -5,7 +5,7 @@
 
 use sealane_agent_model::proxy_config::{DenialDetail, DeniedCalls, ProxyStatus, RuleVersion};
 use sealane_core::time::Millis;
-use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
+use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_TRAFFIC_POLICY_V2};
 use sealane_proto::required_features;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,9 @@ struct ReplicaReport {
     /// The proxies that support methods and paths, but no deny, token or authorizer, in the same form.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     without_end_user_rules: Vec<Option<String>>,
+    /// The proxies that are too old for EgressPolicies, in the same form.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    without_egress: Vec<Option<String>>,
 }
 
 /// A caller as a proxy reports it. Denied callers sort first, so that they survive truncation.
@@ -62,14 +65,17 @@ fn rounded(ms: u64) -> u64 {
 /// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
     let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
-    let (mut outdated, mut without_v2, mut without_end_user) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let [mut outdated, mut without_v2, mut without_end_user, mut without_egress] =
+        [const { BTreeSet::new() }; 4];
     for proxy in proxies {
         let can_be_listed = proxy.pod.is_some() || proxy.role == "gateway";
         if can_be_listed && proxy.is_outdated {
             outdated.insert(proxy.pod.clone());
         } else if can_be_listed && proxy.lacks(FEATURE_TRAFFIC_POLICY_V2) {
             without_v2.insert(proxy.pod.clone());
+        }
+        if can_be_listed && proxy.lacks(FEATURE_EGRESS) {
+            without_egress.insert(proxy.pod.clone());
         }
         if can_be_listed && proxy.unsupported_rules() == Some(RuleVersion::EndUser) {
             without_end_user.insert(proxy.pod.clone());
@@ -79,7 +85,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
             uncaptured.extend(proxy.pod.clone());
         }
     }
-    let too_old = [outdated, without_v2, without_end_user];
+    let too_old = [outdated, without_v2, without_end_user, without_egress];
     if calls.is_empty() && uncaptured.is_empty() && too_old.iter().all(BTreeSet::is_empty) {
         return String::new();
     }
@@ -93,7 +99,8 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     };
     let calls = calls.into_iter().take_while(fits).collect();
     let uncaptured = uncaptured.into_iter().take(MAX_UNCAPTURED_PODS).collect();
-    let [outdated, without_traffic_policy_v2, without_end_user_rules] = too_old.map(truncate_outdated);
+    let [outdated, without_traffic_policy_v2, without_end_user_rules, without_egress] =
+        too_old.map(truncate_outdated);
     let report = ReplicaReport {
         at_ms: rounded(now.0),
         calls,
@@ -101,6 +108,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
         outdated,
         without_traffic_policy_v2,
         without_end_user_rules,
+        without_egress,
     };
     // Serialization cannot fail, because the report holds only strings and numbers.
     serde_json::to_string(&report).unwrap_or_default()
@@ -137,6 +145,7 @@ pub(super) fn read(
                 for (pods, features) in [
                     (report.without_traffic_policy_v2, &[FEATURE_TRAFFIC_POLICY_V2][..]),
                     (report.without_end_user_rules, &required_features::WITH_CAPTURE[..]),
+                    (report.without_egress, &[FEATURE_EGRESS][..]),
                 ] {
                     let lacking = |pod: Option<String>| ProxyStatus {
                         missing_features: features.to_vec(),
@@ -255,6 +264,7 @@ pub(super) mod tests {
             outdated(sidecar(vec![])),
             without_v2,
             without_deny,
+            ProxyStatus { missing_features: vec![FEATURE_EGRESS], ..sidecar(vec![]) },
         ];
         let text = write(all.iter(), NOW);
         assert_eq!(read_reports(text.clone(), "agent-0", NOW), all);
