@@ -120,6 +120,12 @@ kinds! {
     AccessPolicyChanged = "access-policy-changed",
     /// An AccessPolicy was removed.
     AccessPolicyRemoved = "access-policy-removed",
+    /// An EgressPolicy was added.
+    EgressPolicyAdded = "egress-policy-added",
+    /// An EgressPolicy changed.
+    EgressPolicyChanged = "egress-policy-changed",
+    /// An EgressPolicy was removed.
+    EgressPolicyRemoved = "egress-policy-removed",
     /// The right to send a service's routes and policies moved to another cluster.
     RouteOwnerChanged = "route-owner-changed",
     /// Endpoints were added, removed or changed.

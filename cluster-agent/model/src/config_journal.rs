@@ -1,4 +1,4 @@
-//! The latest changes of the cluster's routes, TrafficPolicies and AccessPolicies, for `sealane history`.
+//! The latest changes of the cluster's routes and policies, for `sealane history`.
 //!
 //! Every replica keeps a journal. Each entry has a digest of all objects after the change, which is equal on all replicas. The
 //! servers' cursor names their last entry, so any replica can continue from there, or knows that it cannot.
@@ -45,6 +45,7 @@ impl ConfigJournal {
         let routes = index.routing.all().map(|object| &object.meta.key).chain(index.ingress.routes.keys());
         let routes = routes.cloned().map(IndexedObjectKey::Route);
         let keys = routes.chain(index.policies.keys().cloned().map(IndexedObjectKey::Policy));
+        let keys = keys.chain(index.egress_policies.keys().cloned().map(IndexedObjectKey::EgressPolicy));
         let current: BTreeMap<_, _> =
             keys.filter_map(|key| Some((key.to_string(), ObjectVersion::of(index, &key)?))).collect();
         let Some(stopped_ms) = self.entries.back().map(|last| last.time_ms) else {
@@ -66,7 +67,7 @@ impl ConfigJournal {
 
     /// Compares one object after the index has changed. Returns whether that added an entry.
     pub fn observe(&mut self, index: &ClusterIndex, key: &IndexedObjectKey, now: Millis) -> bool {
-        matches!(key, IndexedObjectKey::Route(_) | IndexedObjectKey::Policy(_))
+        (matches!(key, IndexedObjectKey::Route(_)) || key.is_policy())
             && self.set(index, key.to_string(), ObjectVersion::of(index, key), now)
     }
 

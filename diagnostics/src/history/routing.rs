@@ -53,10 +53,16 @@ impl ObjectChangeText<'_> {
     #[must_use]
     pub fn to_change(&self, state: &State) -> HistoryChange {
         let ObjectChangeText { cluster, action, kind, name, services, details, is_federated } = *self;
-        let (verb, of_route, of_access_policy) = match action {
-            ObjectAction::Added => ("added", Kind::RouteAdded, Kind::AccessPolicyAdded),
-            ObjectAction::Changed => ("changed", Kind::RouteChanged, Kind::AccessPolicyChanged),
-            ObjectAction::Removed => ("removed", Kind::RouteRemoved, Kind::AccessPolicyRemoved),
+        let (verb, of_route, of_access_policy, of_egress_policy) = match action {
+            ObjectAction::Added => {
+                ("added", Kind::RouteAdded, Kind::AccessPolicyAdded, Kind::EgressPolicyAdded)
+            }
+            ObjectAction::Changed => {
+                ("changed", Kind::RouteChanged, Kind::AccessPolicyChanged, Kind::EgressPolicyChanged)
+            }
+            ObjectAction::Removed => {
+                ("removed", Kind::RouteRemoved, Kind::AccessPolicyRemoved, Kind::EgressPolicyRemoved)
+            }
         };
         let object = format!("{kind} {name}");
         let mut message = format!("{cluster} {verb} {object}");
@@ -81,7 +87,11 @@ impl ObjectChangeText<'_> {
             [service] => AffectedObject::Service(service.clone(), Some(cluster.clone())),
             _ => AffectedObject::Cluster(cluster.clone()),
         };
-        let kind = if ObjectKind::parse(kind).is_some() { of_route } else { of_access_policy };
+        let kind = match kind {
+            "EgressPolicy" => of_egress_policy,
+            _ if ObjectKind::parse(kind).is_some() => of_route,
+            _ => of_access_policy,
+        };
         HistoryChange { kind, subject, message, object: Some(object) }
     }
 }

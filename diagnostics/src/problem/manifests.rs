@@ -189,6 +189,10 @@ fn problem<'a>(
              If it may hold a deny, no other policy can allow them",
             "correct the policy; `sealane validate -f FILE` names the line".to_owned(),
         ),
+        _ if message.starts_with("cannot use EgressPolicy ") => (
+            "an invalid policy allows no outside destination. If its document is rejected, only its last valid version applies",
+            "correct the policy; `sealane validate -f FILE` names the line".to_owned(),
+        ),
         // Only an agent that is too old for findings reports its routes here, and it does not say what proxies do.
         _ if message.contains("Route ") => (
             "the route does not apply as written",

@@ -1,4 +1,4 @@
-//! Which fields of routes, TrafficPolicies and AccessPolicies are public. A list has the schema of its items.
+//! Which fields of routes and policies are public. A list has the schema of its items.
 
 use Schema::{HeaderName, Map, Object, Public, PublicOr, Secret, Sensitive};
 
@@ -87,9 +87,10 @@ static AFFINITY: Schema = Object(&[
 static REFERENCE: Schema =
     Object(&[("group kind namespace name sectionName port weight", &Public), ("filters", &FILTER)]);
 
-/// A rule of a route or of an AccessPolicy.
+/// A rule of a route, an AccessPolicy or an EgressPolicy.
 static RULE: Schema = Object(&[
-    ("name identities clusters namespaces hosts addresses ports methods paths", &Public),
+    ("name identities clusters namespaces hosts addresses ports protocol methods paths", &Public),
+    ("via", &Object(&[("service clusters", &Public)])),
     ("matches", &MATCH),
     ("filters", &FILTER),
     ("backendRefs", &REFERENCE),

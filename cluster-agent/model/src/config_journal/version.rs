@@ -1,7 +1,7 @@
 //! One version of a route or a policy, and the difference between two.
 
 use crate::index::policy::{PodSelector, PolicyTarget};
-use crate::index::{ClusterIndex, IndexedObjectKey, PolicyKey};
+use crate::index::{ClusterIndex, IndexedEgressPolicy, IndexedObjectKey, PolicyKey};
 use sealane_core::name::ServiceKey;
 use sealane_proto::MAX_CHANGED_SERVICES;
 use sealane_proto::federation::v1::{ConfigAction, ConfigChange};
@@ -80,15 +80,26 @@ impl ObjectVersion {
                 },
                 spec: object.spec.to_string(),
             }),
-            IndexedObjectKey::Policy(key) => index.policies.get(key).map(|policy| ObjectVersion {
-                kind: ACCESS_POLICY_KIND.to_owned(),
-                namespace: key.namespace.to_string(),
-                name: key.name.clone(),
-                generation: policy.generation.map_or(0, i64::unsigned_abs),
-                scope: Scope::Cluster,
-                spec: policy.spec.to_string(),
-            }),
+            IndexedObjectKey::Policy(key) => index
+                .policies
+                .get(key)
+                .map(|it| Self::of_policy(ACCESS_POLICY_KIND, key, it.generation, &it.spec)),
+            IndexedObjectKey::EgressPolicy(key) => index
+                .egress_policies
+                .get(key)
+                .map(|it| Self::of_policy(IndexedEgressPolicy::KIND, key, it.generation, &it.spec)),
             _ => None,
+        }
+    }
+
+    fn of_policy(kind: &str, key: &PolicyKey, generation: Option<i64>, spec: &str) -> Self {
+        ObjectVersion {
+            kind: kind.to_owned(),
+            namespace: key.namespace.to_string(),
+            name: key.name.clone(),
+            generation: generation.map_or(0, i64::unsigned_abs),
+            scope: Scope::Cluster,
+            spec: spec.to_owned(),
         }
     }
 
@@ -108,7 +119,7 @@ impl ObjectVersion {
     /// The parents, or the services of the selected pods. They are read from the `spec`, so an invalid object has them too.
     fn services(&self, index: &ClusterIndex) -> Vec<ServiceKey> {
         let spec = self.spec();
-        if self.kind == ACCESS_POLICY_KIND {
+        if self.kind == ACCESS_POLICY_KIND || self.kind == IndexedEgressPolicy::KIND {
             if !PolicyTarget::of_spec(&spec).has_pods() {
                 return Vec::new();
             }
