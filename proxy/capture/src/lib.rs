@@ -11,13 +11,17 @@ mod conntrack;
 mod nfnetlink;
 pub mod node;
 pub mod original_source;
+pub mod resolv_conf;
 mod rules;
 pub mod syn_check;
 pub mod syn_queue;
 
+pub use rules::UdpRules;
+
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use nfnetlink::NetlinkAck;
+use resolv_conf::{RESOLV_CONF_PATH, ResolvConf};
 use rules::{AllOutbound, CaptureRules, InboundRules};
 use rustix::io::Errno;
 use rustix::net::{
@@ -26,6 +30,7 @@ use rustix::net::{
 use sealane_core::net::cidr::Cidr;
 use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::{fs, io};
 
 /// The size of the buffer for the kernel's netlink replies. Each reply is a header, followed by the rejected message in case
@@ -82,6 +87,19 @@ pub struct CaptureArgs {
     /// ports must be among them.
     #[arg(long = "exclude-inbound-port", value_name = "PORT", requires = "inbound_to_port")]
     pub excluded_inbound_ports: Vec<NonZeroU16>,
+    /// Also capture DNS queries over UDP to the nameservers of --resolv-conf. The sidecar needs --capture-dns too.
+    #[arg(long, conflicts_with = "ranges")]
+    pub capture_dns: bool,
+    /// The file with the pod's nameservers.
+    #[arg(long, value_name = "FILE", default_value = RESOLV_CONF_PATH, requires = "capture_dns")]
+    pub resolv_conf: PathBuf,
+    /// Reject UDP to public addresses, and to port 443 of private ones. DNS, replies, --cluster-range and the excluded ranges
+    /// and ports stay allowed.
+    #[arg(long, conflicts_with = "ranges")]
+    pub reject_udp: bool,
+    /// A range of the cluster's Services or pods, to which all UDP is allowed. Repeat the option for several ranges.
+    #[arg(long = "cluster-range", value_name = "CIDR", requires = "reject_udp")]
+    pub cluster_ranges: Vec<Cidr>,
 }
 
 /// Installs the nftables capture rules.
@@ -109,10 +127,21 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         inbound,
         peer_port: args.peer_port.map(NonZeroU16::get),
         node: None,
+        udp: udp_rules(args)?,
     };
     let batch = nfnetlink::batch(&rules.messages());
     apply_batch(&batch)
         .with_context(|| format!("cannot redirect this pod's connections to its sidecar ({FALLBACK_HINT})"))
+}
+
+fn udp_rules(args: &CaptureArgs) -> Result<UdpRules> {
+    let bytes = if args.capture_dns { fs::read(&args.resolv_conf) } else { Ok(Vec::new()) };
+    let bytes =
+        bytes.with_context(|| format!("--capture-dns: cannot read {}", args.resolv_conf.display()))?;
+    Ok(UdpRules {
+        dns: ResolvConf::parse(&sealane_core::text::encoding::decode(&bytes)).redirects(),
+        reject_outside: args.reject_udp.then(|| args.cluster_ranges.clone()),
+    })
 }
 
 fn pod_has_ipv6() -> bool {

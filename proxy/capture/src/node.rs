@@ -2,7 +2,7 @@
 
 use crate::rules::notrack::NOTRACK_TABLE;
 use crate::rules::{
-    AllOutbound, CaptureRules, InboundRules, NODE_TABLE, NodeRules, delete_tables, syn_queue,
+    AllOutbound, CaptureRules, InboundRules, NODE_TABLE, NodeRules, UdpRules, delete_tables, syn_queue,
 };
 use crate::{apply_batch, netfilter_socket, nfnetlink, pod_has_ipv6};
 use anyhow::{Context, Result};
@@ -43,6 +43,8 @@ pub struct WorkerRules {
     pub probe_ports: Vec<NonZeroU16>,
     /// Whether new connections bypass the worker. Open ones need the rules until they end.
     pub is_bypassed: bool,
+    /// What EgressPolicies add.
+    pub udp: UdpRules,
 }
 
 impl WorkerRules {
@@ -86,6 +88,7 @@ impl WorkerRules {
             test_port: Some(CAPTURE_TEST_PORT),
             inbound: self.captures_inbound.then_some(inbound),
             peer_port: Some(SIDECAR_INBOUND_PORT),
+            udp: self.udp.clone(),
             node: Some(NodeRules {
                 is_bypassed: self.is_bypassed,
                 test_redirect: (CAPTURE_TEST_ADDRESS, SIDECAR_ADMIN_PORT),

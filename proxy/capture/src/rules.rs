@@ -10,8 +10,10 @@
 pub(super) mod notrack;
 pub(super) mod socket_expression;
 pub(super) mod syn_queue;
+mod udp;
 
 use super::nfnetlink::{NetlinkAttributes, NftMessage};
+use super::resolv_conf::DnsRedirect;
 use sealane_core::net::cidr::Cidr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -97,6 +99,16 @@ pub(super) struct CaptureRules<'a> {
     pub(super) peer_port: Option<u16>,
     /// What node mode adds.
     pub(super) node: Option<NodeRules<'a>>,
+    pub(super) udp: UdpRules,
+}
+
+/// What EgressPolicies add to a pod's rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UdpRules {
+    /// The nameservers whose queries are captured.
+    pub dns: Vec<DnsRedirect>,
+    /// The ranges of the cluster, if UDP to other addresses is rejected.
+    pub reject_outside: Option<Vec<Cidr>>,
 }
 
 /// The additions for a pod that joins and leaves while it runs.
@@ -241,7 +253,8 @@ impl CaptureRules<'_> {
             message("a rule", NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, rule(table, chain, &expressions))
         };
         let prologue = || self.node.into_iter().flat_map(NodeRules::prologue);
-        messages.extend(prologue().chain(self.outbound(family)).map(|e| rule(OUTBOUND_CHAIN, e)));
+        let outbound = prologue().chain(self.dns_rules(family)).chain(self.outbound(family));
+        messages.extend(outbound.map(|e| rule(OUTBOUND_CHAIN, e)));
         if let Some(inbound) = self.inbound {
             let rules = inbound.rules(self.node.map_or(&[], |node| node.probe_ports));
             messages.extend(prologue().chain(rules).map(|e| rule(INBOUND_CHAIN, e)));
@@ -249,6 +262,12 @@ impl CaptureRules<'_> {
         let listeners = [Some(self.port), self.inbound.map(|inbound| inbound.port), self.peer_port];
         messages
             .extend(listeners.into_iter().flatten().flat_map(restart_rules).map(|e| rule(RESTART_CHAIN, e)));
+        messages.extend(self.dns_restart_rules(family).into_iter().map(|e| rule(RESTART_CHAIN, e)));
+        if let Some(rules) = self.udp_reject_rules(family) {
+            let chain = chain(udp::UDP_CHAIN, "filter", (HOOK_OUTPUT, 0));
+            messages.push(message("a filter chain", NEW_CHAIN, NLM_F_CREATE, chain));
+            messages.extend(rules.into_iter().map(|e| rule(udp::UDP_CHAIN, e)));
+        }
         messages
     }
 
@@ -503,6 +522,7 @@ mod tests {
             inbound: None,
             peer_port: None,
             node: None,
+            udp: UdpRules::default(),
         }
     }
 
