@@ -12,6 +12,7 @@ use crate::control::endpoint_discovery;
 use crate::control::initial_sync::{self, InitialSync};
 use crate::control::lane_probe;
 use crate::control::queries::ProxyQueryHandler;
+use crate::dns::{Resolver, forwarder};
 use crate::identity::{DelegatedCertCache, IdentityManager, IdentitySources};
 use crate::inbound::capture::{self as inbound_capture, InboundCapture};
 use crate::inbound::revocation;
@@ -359,6 +360,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     }
 
     let mark = socket_mark(&args);
+    let resolver = start_resolver(&args, mark, &mut background)?;
     let identity_manager = IdentityManager::obtain(identity_sources(&args, mark, &admin_state)).await?;
     args.check_identity(&identity_manager.identity.current().spiffe_id)?;
     let context = Arc::new(ProxyContext {
@@ -371,6 +373,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         drain,
         pipes: PipePool::new(args.max_pipes),
         mark,
+        resolver,
         own_addresses,
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
@@ -407,6 +410,19 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     }
     tracing::info!(role = %args.role.as_str(), inbound = inbound_address.map(tracing::field::display), admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+/// Captured DNS queries are forwarded from now on, because they need no identity and no configuration.
+fn start_resolver(
+    args: &Args,
+    mark: Option<u32>,
+    background: &mut BackgroundTasks,
+) -> anyhow::Result<Arc<Resolver>> {
+    let resolver = Arc::new(Resolver::load(args.resolv_conf.as_deref(), args.hosts_file.as_deref(), mark)?);
+    if args.capture_dns {
+        background.spawn(forwarder::start(&resolver));
+    }
+    Ok(resolver)
 }
 
 fn identity_sources(args: &Args, mark: Option<u32>, admin: &admin::ProxyAdminState) -> IdentitySources {

@@ -3,6 +3,7 @@
 use crate::authz::rate_limit::RateLimiterRegistry;
 use crate::authz::token::TokenVerifier;
 use crate::config::snapshot::SharedConfig;
+use crate::dns::Resolver;
 use crate::identity::DelegatedCertCache;
 use crate::io::drain::Drain;
 use crate::io::preconnect::PreconnectPool;
@@ -38,6 +39,8 @@ pub(crate) struct ProxyContext {
     pub(crate) pipes: Arc<PipePool>,
     /// The mark for our own sockets, if capture is on and we have the permission to set it.
     pub(crate) mark: Option<u32>,
+    /// Resolves the names of outside hosts.
+    pub(crate) resolver: Arc<Resolver>,
     /// The addresses of our own listeners, which the proxy never dials.
     pub(crate) own_addresses: Vec<SocketAddr>,
     /// The memory budget of session streams.

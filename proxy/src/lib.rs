@@ -11,6 +11,7 @@ mod balance;
 mod config;
 mod context;
 mod control;
+mod dns;
 mod enforce;
 mod grpc_health;
 mod identity;

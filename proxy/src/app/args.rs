@@ -111,6 +111,16 @@ pub struct Args {
     /// CAP_NET_ADMIN.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) capture: Option<SocketAddr>,
+    /// Forward the DNS queries that `sealane capture --capture-dns` redirects, and learn the addresses of outside hosts from
+    /// the answers.
+    #[arg(long, requires = "capture")]
+    pub(crate) capture_dns: bool,
+    /// The file with the nameservers and search domains for outside hosts. It is read at startup [default: /etc/resolv.conf].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) resolv_conf: Option<PathBuf>,
+    /// The file with fixed addresses of outside hosts. It is read at startup [default: /etc/hosts].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) hosts_file: Option<PathBuf>,
     /// Connect from PORT to this address of a Service, at startup and then every hour, and report to the agent if the
     /// connection does not arrive at --capture. The firewall rule must redirect what the proxy sends from this port.
     #[arg(long, value_name = "PORT=HOST:PORT", requires = "capture")]
@@ -288,6 +298,8 @@ impl Args {
             ("--probe-port", self.probe_port.is_some(), &[Sidecar], SIDECAR_ONLY),
             ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), &[Gateway], GATEWAY_ONLY),
             ("--inbound", self.inbound.is_some(), &[Sidecar, Gateway], FROM_GATEWAY),
+            ("--resolv-conf", self.resolv_conf.is_some(), &[Sidecar, Gateway], FROM_GATEWAY),
+            ("--hosts-file", self.hosts_file.is_some(), &[Sidecar, Gateway], FROM_GATEWAY),
             ("--advertise", self.advertise.is_some(), &[Sidecar, Gateway], FROM_GATEWAY),
             ("--allow-from", !self.allow_from.is_empty(), &[Sidecar, Gateway], FROM_GATEWAY),
             ("--gateway", self.gateway.is_some(), &[Ingress], INGRESS_ONLY),

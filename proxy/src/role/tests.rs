@@ -68,6 +68,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         drain,
         pipes: PipePool::new(16),
         mark: None,
+        resolver: Arc::default(),
         own_addresses,
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),

@@ -1,0 +1,114 @@
+//! Resolves outside names as the pod would, and knows which addresses belong to which names.
+//!
+//! Invariant: an address belongs to a name only if the hosts file says so, or a nameserver of `resolv.conf` gave it to this
+//! proxy in the answer for that name.
+
+mod client;
+pub(crate) mod forwarder;
+mod known_addresses;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use client::ResolveError;
+
+use arc_swap::ArcSwap;
+use client::DnsClient;
+use known_addresses::KnownAddresses;
+use sealane_capture::resolv_conf::{MAX_DNS_FILE_BYTES, RESOLV_CONF_PATH, ResolvConf};
+use sealane_route::egress::HostName;
+use sealane_runtime::egress::DnsCache;
+use sealane_runtime::file::{self, FileError};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+
+const HOSTS_PATH: &str = "/etc/hosts";
+
+/// A stub resolver with the pod's settings.
+#[derive(Debug)]
+pub(crate) struct Resolver {
+    /// The entries of the hosts file. They come before DNS.
+    hosts: ArcSwap<Vec<(HostName, IpAddr)>>,
+    client: Arc<DnsClient>,
+    cache: DnsCache,
+    known: Arc<KnownAddresses>,
+}
+
+impl Resolver {
+    /// Reads the files once. Only a file that was named must be readable: without a policy, a proxy needs neither.
+    pub(crate) fn load(
+        resolv_conf: Option<&Path>,
+        hosts: Option<&Path>,
+        mark: Option<u32>,
+    ) -> Result<Self, FileError> {
+        let read = |path: Option<&Path>, default: &str| match file::read_text(
+            path.unwrap_or(Path::new(default)),
+            MAX_DNS_FILE_BYTES,
+        ) {
+            Err(error) if path.is_none() => {
+                tracing::info!(%error, "outside names are resolved without this file");
+                Ok(Default::default())
+            }
+            read => read,
+        };
+        Ok(Self::new(&read(resolv_conf, RESOLV_CONF_PATH)?, &read(hosts, HOSTS_PATH)?, mark))
+    }
+
+    /// A resolver for these contents of `resolv.conf` and the hosts file.
+    pub(crate) fn new(resolv_conf: &str, hosts: &str, mark: Option<u32>) -> Self {
+        let client = Arc::new(DnsClient::new(ResolvConf::parse(resolv_conf), mark));
+        let known = Arc::<KnownAddresses>::default();
+        let shared = (Arc::clone(&client), Arc::clone(&known));
+        let cache = DnsCache::new(move |name| {
+            let (client, known) = shared.clone();
+            async move {
+                let addresses = client.look_up(&name).await.map_err(io::ErrorKind::from)?;
+                known.insert(&name, &addresses);
+                Ok(addresses.into_iter().map(|address| SocketAddr::new(address, 0)).collect())
+            }
+        });
+        Resolver { hosts: ArcSwap::from_pointee(parse_hosts(hosts)), client, cache, known }
+    }
+
+    /// The addresses of a name: at least one, and IPv4 first. While lookups fail, they are those of the last answer.
+    pub(crate) async fn resolve(&self, name: &HostName) -> Result<Arc<[IpAddr]>, ResolveError> {
+        let mut addresses: Vec<_> =
+            self.hosts.load().iter().filter(|(host, _)| host == name).map(|(_, ip)| *ip).collect();
+        if addresses.is_empty() {
+            let resolved = self.cache.resolve_fresh(name.as_str(), 0).await.map_err(|error| error.kind())?;
+            addresses.extend(resolved.iter().map(SocketAddr::ip));
+        }
+        addresses.sort_by_key(IpAddr::is_ipv6);
+        Ok(addresses.into())
+    }
+
+    /// Whether an address is known to belong to a name. It sends no query.
+    pub(crate) fn is_known(&self, name: &HostName, address: IpAddr) -> bool {
+        self.names_of(address).contains(name)
+    }
+
+    /// The known names of an address: those of the hosts file, and then the most recently answered first.
+    pub(crate) fn names_of(&self, address: IpAddr) -> Vec<HostName> {
+        let address = address.to_canonical();
+        let hosts = self.hosts.load();
+        let listed = hosts.iter().filter(|(_, ip)| *ip == address).map(|(host, _)| host.clone());
+        listed.chain(self.known.names_of(address)).collect()
+    }
+
+    /// Whether one of the pod's nameservers listens there.
+    pub(crate) fn is_nameserver(&self, address: SocketAddr) -> bool {
+        self.client.conf.nameservers.contains(&address)
+    }
+}
+
+fn parse_hosts(text: &str) -> Vec<(HostName, IpAddr)> {
+    let mut entries = Vec::new();
+    for line in text.lines() {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        if let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) {
+            entries.extend(words.filter_map(HostName::parse).map(|name| (name, address.to_canonical())));
+        }
+    }
+    entries
+}

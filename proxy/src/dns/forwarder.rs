@@ -1,0 +1,87 @@
+//! Forwards the pod's captured DNS queries to the nameserver that they were sent to, and learns from the responses.
+//!
+//! Invariants: no query or response is changed, cached or refused. The proxy knows an address before the application does.
+
+use super::Resolver;
+use super::client::{MAX_DATAGRAM_BYTES, addresses, udp_socket};
+use hickory_proto::op::Message;
+use sealane_capture::resolv_conf::DnsRedirect;
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UdpSocket;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// Twice the time after which the C library retries.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of unanswered queries to one nameserver. The oldest is dropped, so that a silent zone blocks no other.
+const MAX_PENDING_QUERIES: usize = 512;
+
+/// Binds a listener for each nameserver, and returns the future that serves them.
+///
+/// A failure does not stop the proxy: a worker listens also in pods whose queries are not captured.
+pub(crate) fn start(resolver: &Arc<Resolver>) -> impl Future<Output = ()> + use<> {
+    let mut forwarders = Vec::new();
+    for DnsRedirect { nameserver, listener } in resolver.client.conf.redirects() {
+        match bind(listener) {
+            Ok(socket) => forwarders.push(serve(Arc::clone(resolver), socket, nameserver)),
+            Err(error) => {
+                tracing::warn!(%listener, %nameserver, %error, "cannot listen for captured DNS queries")
+            }
+        }
+    }
+    async { drop(futures::future::join_all(forwarders).await) }
+}
+
+/// With `SO_REUSEADDR`, the newest socket gets all datagrams. So a new worker takes over from one that drains.
+pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = udp_socket(address)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    UdpSocket::from_std(socket.into())
+}
+
+pub(super) async fn serve(resolver: Arc<Resolver>, socket: UdpSocket, nameserver: SocketAddr) {
+    let (socket, mut buffer) = (Arc::new(socket), vec![0; MAX_DATAGRAM_BYTES]);
+    let mut pending = VecDeque::<JoinHandle<()>>::new();
+    loop {
+        let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
+        pending.retain(|task| !task.is_finished());
+        if pending.len() >= MAX_PENDING_QUERIES
+            && let Some(oldest) = pending.pop_front()
+        {
+            oldest.abort();
+        }
+        let (resolver, socket, query) =
+            (Arc::clone(&resolver), Arc::clone(&socket), buffer[..length].to_vec());
+        pending.push_back(tokio::spawn(async move {
+            let forward = async {
+                let response =
+                    timeout(FORWARD_TIMEOUT, resolver.client.exchange_udp(nameserver, &query)).await??;
+                learn(&resolver, &response);
+                socket.send_to(&response, from).await
+            };
+            if let Err(error) = forward.await {
+                tracing::debug!(%nameserver, %error, "cannot forward a DNS query");
+            }
+        }));
+    }
+}
+
+/// Records the addresses for the name in the question, also without a search domain. The targets of its aliases get none: the
+/// owner of a zone can name any target.
+fn learn(resolver: &Resolver, response: &[u8]) {
+    let Ok(response) = Message::from_vec(response) else { return };
+    let [question] = &response.queries[..] else { return };
+    let (name, addresses) = (question.name.to_ascii().to_ascii_lowercase(), addresses(&response));
+    let name = name.trim_end_matches('.');
+    let search = resolver.client.conf.search.iter();
+    for name in
+        search.filter_map(|domain| name.strip_suffix(domain.as_str())?.strip_suffix('.')).chain([name])
+    {
+        resolver.known.insert(name, &addresses);
+    }
+}
