@@ -7,11 +7,14 @@ use crate::context::NodeContext;
 use crate::handover::{PodListeners, SharedListeners};
 use crate::original_source::OriginalSource;
 use crate::pod_dir::{PodDir, sandbox_mount, worker_uid};
+use crate::pod_dns::{DNS_FILES_MISSING, PodDns};
 use crate::sandbox::{Sandbox, mounts};
 use crate::syn_relay::SYN_CHECK_OFF;
 use crate::worker::{Worker, WorkerPhase, WorkerSpec};
 use anyhow::{Context, Result, bail};
+use sealane_capture::UdpRules;
 use sealane_capture::node::{GenerationReader, WorkerRules};
+use sealane_core::net::cidr::Cidr;
 use sealane_core::net::ports::WORKER_PORTS;
 use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
 use sealane_proto::convert::field;
@@ -86,6 +89,7 @@ struct Enrolment {
     node: Arc<NodeContext>,
     sandbox: Sandbox,
     directory: PodDir,
+    dns: Option<PodDns>,
     listeners: Option<PodListeners>,
     original_source: OriginalSource,
     workers: Vec<Worker>,
@@ -110,9 +114,11 @@ impl Enrolment {
             return Ok(None);
         };
         sandbox.network.mark_in_use().context("cannot lock the pod's network namespace")?;
+        let directory = PodDir::open(&node.args.dir, &pod.uid)?;
         let mut enrolment = Enrolment {
             node: Arc::clone(node),
-            directory: PodDir::open(&node.args.dir, &pod.uid)?,
+            dns: PodDns::load(&directory.path)?,
+            directory,
             ruleset: sandbox.network.run(GenerationReader::open).await?,
             generation: None,
             sandbox,
@@ -243,12 +249,13 @@ impl Enrolment {
         self.listeners = Some(Arc::clone(&listeners));
         self.directory.write_grant(&pod.grant)?;
         self.original_source.configure(&self.sandbox.network, pod).await;
-        let is_current = |worker: &Worker| worker.is_active() && worker.proxy_flags == settings.proxy_flags;
+        let proxy_flags = &self.proxy_flags(pod, settings).await?[..];
+        let is_current = |worker: &Worker| worker.is_active() && worker.proxy_flags == proxy_flags;
         if !self.workers.iter().any(is_current) && self.restart_at <= Instant::now() {
             let state_dir = self
                 .directory
                 .state_dir(|path| self.workers.iter().any(|worker| worker.state_dir == path))?;
-            let (proxy_flags, grant_file) = (&settings.proxy_flags[..], self.directory.grant_file());
+            let grant_file = self.directory.grant_file();
             let original_source = self.original_source.open_channel()?;
             let spec = WorkerSpec { pod, proxy_flags, grant_file, state_dir, listeners, original_source };
             let worker =
@@ -282,6 +289,21 @@ impl Enrolment {
         workload_api.context("cannot serve the Workload API")
     }
 
+    /// The flags of the pod's worker. DNS files that appear late change them, and so replace the worker. That is done only for
+    /// a pod with an EgressPolicy.
+    async fn proxy_flags(&mut self, pod: &EnrolledPod, settings: &WorkerSettings) -> Result<Vec<String>> {
+        if self.dns.is_none() && (self.workers.is_empty() || pod.egress.is_some()) {
+            let pids = self.node.sandboxes.processes(&self.sandbox, &pod.uid).await?;
+            self.dns = PodDns::copy(pids, self.directory.path.clone()).await?;
+        }
+        Ok(settings
+            .proxy_flags
+            .iter()
+            .chain(self.dns.iter().flat_map(|dns| &dns.worker_flags))
+            .cloned()
+            .collect())
+    }
+
     /// Gives the socket of the Workload API to the newest worker that is ready.
     async fn reconcile_workload_api(&mut self, pod: &EnrolledPod, settings: &WorkerSettings) -> Result<()> {
         let ready = newest_ready(&mut self.workers);
@@ -309,18 +331,28 @@ impl Enrolment {
         Ok(WorkerRules {
             worker_uid: worker_uid(&pod.uid),
             api_server: self.node.args.api_server.as_deref().and_then(|host| host.parse().ok()),
-            excluded_ranges: settings
-                .excluded_ranges
-                .iter()
-                .map(|range| range.parse())
-                .collect::<Result<_, _>>()
-                .map_err(anyhow::Error::msg)?,
+            excluded_ranges: ranges(&settings.excluded_ranges)?,
             excluded_ports: ports(&settings.excluded_ports),
             captures_inbound: pod.capture_inbound,
             inbound_ports: ports(&pod.inbound_ports),
             excluded_inbound_ports: ports(&settings.excluded_inbound_ports),
             probe_ports: ports(self.node.missing_modules.conditional_ports(pod)),
             is_bypassed: false,
+            udp: self.udp_rules(pod)?,
+        })
+    }
+
+    fn udp_rules(&self, pod: &EnrolledPod) -> Result<UdpRules> {
+        let Some(egress) = &pod.egress else { return Ok(UdpRules::default()) };
+        // A worker from before the copy of the DNS files does not listen for queries.
+        let mut active = self.workers.iter().filter(|worker| worker.is_active());
+        let dns = self
+            .dns
+            .as_ref()
+            .filter(|dns| active.all(|worker| worker.proxy_flags.ends_with(&dns.worker_flags)));
+        Ok(UdpRules {
+            dns: dns.map(|dns| dns.redirects.clone()).unwrap_or_default(),
+            reject_outside: egress.reject_udp.then(|| ranges(&egress.cluster_ranges)).transpose()?,
         })
     }
 
@@ -406,6 +438,7 @@ impl Enrolment {
             (!modules.is_empty()).then_some(modules.as_str()),
             self.workers.last().and_then(|worker| worker.syn_relay.warning()),
             self.original_source.warning(),
+            (pod.egress.is_some() && self.dns.is_none()).then_some(DNS_FILES_MISSING),
         ];
         let warning = warnings.into_iter().flatten().collect::<Vec<_>>().join("; ");
         let state = WorkerState { is_ready: has_worker && rules.is_some(), captures_inbound, error, warning };
@@ -422,6 +455,10 @@ fn addresses(pod: &EnrolledPod) -> Result<Vec<IpAddr>> {
 
 fn newest_ready(workers: &mut [Worker]) -> Option<&mut Worker> {
     workers.iter_mut().rfind(|worker| worker.is_active() && worker.phase() == WorkerPhase::Ready)
+}
+
+fn ranges(list: &[String]) -> Result<Vec<Cidr>> {
+    list.iter().map(|range| range.parse::<Cidr>().map_err(anyhow::Error::msg)).collect()
 }
 
 fn ports(list: &[u32]) -> Vec<NonZeroU16> {

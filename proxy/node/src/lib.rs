@@ -14,6 +14,8 @@ mod kernel_modules;
 mod netns;
 mod original_source;
 mod pod_dir;
+mod pod_dns;
+mod pod_files;
 mod preflight;
 mod sandbox;
 mod sock_diag;
@@ -21,6 +23,10 @@ mod supervisor;
 mod syn_relay;
 #[cfg(test)]
 mod test_node;
+#[cfg(test)]
+mod test_pod;
+#[cfg(test)]
+mod udp_rules_tests;
 mod wait;
 mod worker;
 mod workload_api;

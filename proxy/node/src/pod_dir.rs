@@ -22,7 +22,7 @@ pub(crate) fn worker_uid(pod_uid: &str) -> u32 {
 
 #[derive(Debug)]
 pub(crate) struct PodDir {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     worker_uid: u32,
     grant: String,
 }

@@ -110,6 +110,16 @@ impl SandboxFinder {
         Ok(!is_replaced && sandbox.has_addresses(addresses).await?)
     }
 
+    /// The pod's processes in its sandbox, the oldest first.
+    pub(crate) async fn processes(&self, sandbox: &Sandbox, uid: &str) -> Result<Vec<u32>> {
+        let processes = self.scan().await?;
+        let all = self.namespaces(processes.get(uid).map_or(&[][..], Vec::as_slice));
+        Ok(all
+            .filter(|found| found.network.inode == sandbox.network.inode)
+            .filter_map(|found| found.pid)
+            .collect())
+    }
+
     fn select(&self, pids: &[u32], addresses: &[IpAddr]) -> Option<Sandbox> {
         self.namespaces(pids)
             .find(|sandbox| sandbox.pid.is_some_and(|pid| has_addresses(pid, addresses).unwrap_or(false)))

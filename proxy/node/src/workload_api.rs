@@ -4,13 +4,13 @@
 //! belongs to the kubelet, and has the pod's UID and the volume's kind, so no other pod can reach the socket.
 
 use crate::host_mounts::host_processes;
+use crate::pod_files::{descriptor_path, open_without_following};
 use anyhow::{Context, Result, ensure};
-use rustix::fs::{Mode, OFlags};
 use sealane_runtime::descriptor_channel::DescriptorChannel;
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, Metadata, Permissions};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -136,14 +136,6 @@ fn allow_all_users(socket: &Path) -> Result<Metadata> {
     ensure!(metadata.file_type().is_socket(), "the pod replaced the socket");
     fs::set_permissions(descriptor_path(&file), Permissions::from_mode(0o666))?;
     Ok(metadata)
-}
-
-fn open_without_following(path: &Path) -> io::Result<File> {
-    Ok(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?.into())
-}
-
-fn descriptor_path(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 #[cfg(test)]

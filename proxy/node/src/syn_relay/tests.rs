@@ -1,38 +1,25 @@
 //! The relay and the rules against the kernel. Each test runs itself again in a new network namespace, and acts as the worker.
 
 use super::*;
+use crate::test_pod::in_pod;
 use sealane_capture::node::{GenerationReader, WorkerRules};
 use sealane_capture::syn_check::{SynQuery, SynVerdict};
 use sealane_core::net::ports::{CAPTURE_TEST_PORT, OUTBOUND_CAPTURE_PORT};
 use std::net::{Ipv6Addr, SocketAddr};
-use std::process::Command;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::time::timeout;
 
-const IN_NAMESPACE: &str = "SEALANE_TEST_IN_NAMESPACE";
-const SETUP: &str =
-    "ip link set lo up; ip link add pod type veth peer name node; ip link set pod up; ip link set node up
-    ip address add 192.0.2.1/24 dev pod; ip address add 2001:db8::1/64 dev pod nodad; exec \"$@\"";
 const IPV4: &str = "192.0.2.7:5432";
 const IPV6: &str = "[2001:db8::7]:5432";
 const REFUSED: Result<(), ErrorKind> = Err(ErrorKind::ConnectionRefused);
 
 async fn in_captured_pod(test: impl Future<Output = ()>) {
-    if std::env::var_os(IN_NAMESPACE).is_some() {
+    in_pod(async {
         let _listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, OUTBOUND_CAPTURE_PORT)).await.unwrap();
         write_capture_rules(None);
-        return timeout(Duration::from_secs(20), test).await.expect("every SYN and verdict arrives");
-    }
-    let output = Command::new("unshare")
-        .args(["-rn", "sh", "-ec", SETUP, "sh"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", std::thread::current().name().unwrap()])
-        .env(IN_NAMESPACE, "1")
-        .output()
-        .unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(text.contains(" 1 passed"), "{text}");
+        test.await;
+    })
+    .await;
 }
 
 fn write_capture_rules(queue: Option<u16>) {

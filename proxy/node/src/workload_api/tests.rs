@@ -1,4 +1,5 @@
 use super::*;
+use std::fs::File;
 use std::future::ready;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;

@@ -1,0 +1,62 @@
+//! The DNS redirect and the UDP reject against the kernel.
+
+use crate::test_pod::in_pod;
+use sealane_capture::UdpRules;
+use sealane_capture::node::WorkerRules;
+use sealane_capture::resolv_conf::{DnsRedirect, ResolvConf};
+use std::io::ErrorKind;
+use tokio::net::UdpSocket;
+
+fn rules() -> WorkerRules {
+    let udp = UdpRules {
+        dns: ResolvConf::parse("nameserver 192.0.2.53\nnameserver 2001:db8::53\nnameserver 192.0.2.54")
+            .redirects(),
+        reject_outside: Some(
+            ["198.51.100.0/24", "2001:db8:1::/48"].map(|range| range.parse().unwrap()).into(),
+        ),
+    };
+    WorkerRules { worker_uid: 5678, udp, ..WorkerRules::default() }
+}
+
+async fn socket() -> UdpSocket {
+    UdpSocket::bind("[::]:0").await.unwrap()
+}
+
+#[tokio::test]
+async fn a_query_reaches_the_listener_of_its_nameserver_and_is_not_refused_without_one() {
+    in_pod(async {
+        rules().write().unwrap();
+        for DnsRedirect { nameserver, listener } in rules().udp.dns {
+            let app = socket().await;
+            app.connect(nameserver).await.unwrap();
+            app.send(b"early").await.unwrap();
+            let listener = UdpSocket::bind(listener).await.unwrap();
+            app.send(b"retry").await.unwrap();
+            let (_, from) = listener.recv_from(&mut [0; 8]).await.unwrap();
+            listener.send_to(b"answer", from).await.unwrap();
+            assert_eq!(app.recv(&mut [0; 8]).await.unwrap(), 6);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn only_udp_to_the_outside_is_rejected() {
+    in_pod(async {
+        let send = async |to: &str| socket().await.send_to(b"x", to).await.map_err(|error| error.kind());
+        let (excluded_ports, excluded_ranges) =
+            (vec!["123".parse().unwrap()], vec!["203.0.113.0/24".parse().unwrap()]);
+        WorkerRules { excluded_ports, excluded_ranges, ..rules() }.write().unwrap();
+        let in_cluster = ["198.51.100.7:443", "[2001:db8:1::7]:443", "10.9.0.7:8125", "[fd09::7]:8125"];
+        let exempt = ["192.0.2.1:443", "192.0.2.7:53", "192.0.2.7:123", "203.0.113.7:443"];
+        for to in in_cluster.into_iter().chain(exempt) {
+            assert_eq!(send(to).await, Ok(1), "{to}");
+        }
+        for to in ["192.0.2.7:9", "[2001:db8::7]:9", "10.9.0.7:443", "[fd09::7]:443"] {
+            assert_eq!(send(to).await, Err(ErrorKind::PermissionDenied), "{to}");
+        }
+        WorkerRules { is_bypassed: true, ..rules() }.write().unwrap();
+        assert_eq!(send("192.0.2.7:9").await, Ok(1));
+    })
+    .await;
+}
