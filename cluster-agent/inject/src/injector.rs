@@ -5,11 +5,12 @@
 //! or is refused if the `failurePolicy` is `Fail` or the pod asks for the identity header.
 
 use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
+use super::egress::EgressCapturePlan;
 use super::inbound::HookToken;
 use super::options::{InjectOptions, NamespaceMetadata};
 use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
 use super::{SidecarSettings, mesh, node_mode, patch, reinvocation};
-use sealane_agent_model::index::{CaptureRequirement, ClusterIndex, NodeProxyInstallation};
+use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation};
 use sealane_core::name::{NameError, Namespace};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -131,9 +132,7 @@ impl SidecarInjector {
             let changes = [mesh::reconcile_annotation(&pod), changes].concat();
             return Ok(AdmissionOutcome { changes, warning, denial: None });
         }
-        let (required_capture, settings) = (self.required_capture(&namespace, &pod), self.settings.clone());
-        let review =
-            PodReview { namespace, pod, removal: Vec::new(), ranges, required_capture, hook_token, settings };
+        let review = self.review(namespace, pod, ranges, hook_token);
         let review = Arc::new(review.without_sidecar().map_err(DryRunError::Malformed)?);
         let error = match self.check_in_background(review.clone()).await {
             Ok(outcome) => return Ok(outcome),
@@ -267,12 +266,28 @@ impl SidecarInjector {
         mesh::has_sidecar_of_other_mode(pod, &self.indexed_namespace(namespace).labels)
     }
 
-    /// The inbound capture that the AccessPolicies of a pod need. The index is complete here, because an agent is
-    /// not ready before it has read the policies.
-    fn required_capture(&self, namespace: &Namespace, pod: &Value) -> Option<CaptureRequirement> {
+    /// Adds the capture that the pod's policies need. The index is complete here, because an agent is not ready before it has
+    /// read the policies.
+    fn review(
+        &self,
+        namespace: Namespace,
+        pod: Value,
+        ranges: Vec<Cidr>,
+        hook_token: HookToken,
+    ) -> PodReview {
         let labels = serde_json::from_value::<BTreeMap<String, String>>(pod["metadata"]["labels"].clone());
+        let labels = labels.unwrap_or_default().into();
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        index.required_capture(namespace, &labels.unwrap_or_default().into())
+        PodReview {
+            required_capture: index.required_capture(&namespace, &labels),
+            egress: EgressCapturePlan::of(&index, &namespace, &labels, &ranges),
+            namespace,
+            pod,
+            removal: Vec::new(),
+            ranges,
+            hook_token,
+            settings: self.settings.clone(),
+        }
     }
 }
 

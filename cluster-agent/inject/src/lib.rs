@@ -10,6 +10,7 @@
 //! the `failurePolicy` `Fail`, and only while the agent cannot decide.
 
 mod dry_run;
+mod egress;
 mod identity_header;
 mod inbound;
 mod ingress_pod;
@@ -29,6 +30,7 @@ mod strip;
 mod uid;
 mod webhook_config;
 
+pub use egress::EgressCapturePlan;
 pub use ingress_pod::IngressPodArgs;
 pub use namespaces::follow as follow_namespaces;
 pub use options::ProxyOptions;

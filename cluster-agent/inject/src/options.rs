@@ -1,5 +1,6 @@
 //! Reads a pod's injection options from its labels and annotations and those of its namespace. The pod's take precedence.
 
+use super::egress::EgressCapturePlan;
 use super::resources::{ResourceAmounts, SidecarResources};
 use super::uid::ProxyUid;
 use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, identity_header, patch};
@@ -82,6 +83,8 @@ pub(super) struct InjectOptions {
     pub(super) resources: SidecarResources,
     pub(super) state: StateStorage,
     pub(super) uid: ProxyUid,
+    /// What a meshed pod's EgressPolicies need.
+    pub(super) egress: Option<EgressCapturePlan>,
     /// The volume in which the sidecar serves the SPIFFE Workload API.
     pub(super) workload_api_volume: Option<String>,
 }
@@ -139,6 +142,7 @@ impl InjectOptions {
                 .with_overrides(amounts(PROXY_REQUESTS_ANNOTATION)?, amounts(PROXY_LIMITS_ANNOTATION)?)?,
             state,
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
+            egress: None,
             workload_api_volume: workload_api_volume(pod)?,
         }))
     }

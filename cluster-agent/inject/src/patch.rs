@@ -4,6 +4,7 @@
 //! capture, an init container with CAP_NET_ADMIN runs first, writes the nftables redirect rules (the counterpart of
 //! Linkerd's iptables init container) and exits.
 
+use super::egress::{CAPTURE_DNS_FLAG, EgressCapturePlan};
 use super::inbound::InboundCapturePlan;
 use super::options::{InjectOptions, StateStorage, proxy_flags};
 use super::{
@@ -12,7 +13,8 @@ use super::{
 use sealane_agent_identity::roots_config_map;
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_MESH, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UID, PROXY_CONTAINER,
+    STATUS_ANNOTATION,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
@@ -103,6 +105,11 @@ pub(super) fn inject(
     }
     if let (CapturePlan::Redirect(..), Some(uid)) = (capture, options.uid.0) {
         annotations.push((INJECTED_UID, uid.to_string()));
+    }
+    if let (CapturePlan::Redirect(..), Some(egress)) = (capture, &options.egress)
+        && egress.reject_udp_outside.is_some()
+    {
+        annotations.push((INJECTED_UDP_REJECT, true.to_string()));
     }
     if (is_inbound || options.meshed) && !options.open_ports.is_empty() {
         // Copy the ports that bypass the sidecar into the pod's annotation: they may come from the namespace. Meshed
@@ -195,6 +202,7 @@ fn rules(
     args.extend(options.excluded_ranges.iter().map(|range| format!("--exclude-range={range}")));
     args.extend(options.excluded_ports.iter().map(|port| format!("--exclude-port={port}")));
     args.extend(inbound.into_iter().flat_map(InboundCapturePlan::rules_args));
+    args.extend(options.egress.iter().flat_map(EgressCapturePlan::rules_args));
     let mut container = container(CAPTURE_CONTAINER, &args, options, settings);
     // Run as root, because container runtimes grant added capabilities only to root. NET_ADMIN applies only to the pod's
     // network namespace.
@@ -226,6 +234,7 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
             "--test-capture={CAPTURE_TEST_PORT}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"
         ));
         args.extend(inbound.into_iter().flat_map(InboundCapturePlan::proxy_args));
+        args.extend(options.egress.is_some().then(|| CAPTURE_DNS_FLAG.to_owned()));
     }
     args.extend(options.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
     args.extend(proxy_flags(&options.identity_header_ports, &options.proxy_limits));

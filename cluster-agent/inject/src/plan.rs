@@ -1,6 +1,7 @@
 //! Decides which sidecar a pod gets, from the pod, its namespace and the results of dry runs. Pure.
 
 use super::dry_run::NamespaceState;
+use super::egress::EgressCapturePlan;
 use super::inbound::{HookToken, InboundCapturePlan};
 use super::options::{InjectOptions, NamespaceMetadata, SidecarCaptureMode, requested_mode};
 use super::patch::{self, CapturePlan};
@@ -92,6 +93,7 @@ pub(super) struct PodReview {
     pub(super) ranges: Vec<Cidr>,
     /// The inbound capture that the pod's policies need.
     pub(super) required_capture: Option<CaptureRequirement>,
+    pub(super) egress: Option<EgressCapturePlan>,
     pub(super) hook_token: HookToken,
     pub(super) settings: Arc<SidecarSettings>,
 }
@@ -126,7 +128,8 @@ impl PodReview {
         let refused = |reason: String| self.refused(&reason, &namespace.metadata);
         let options = options.map_err(refused)?.ok_or_else(AdmissionOutcome::default)?;
         let resources = sizing::fit(&options.resources, &self.pod, &namespace.constraints);
-        Ok(InjectOptions { resources: resources.map_err(refused)?, ..options })
+        let egress = self.egress.clone().filter(|_| options.meshed);
+        Ok(InjectOptions { resources: resources.map_err(refused)?, egress, ..options })
     }
 
     /// Whether the pod requests node mode.

@@ -6,7 +6,7 @@ use super::patch::{IDENTITY_VOLUME, STATE_VOLUME};
 use super::{INJECTED_BY, inbound, mesh};
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT};
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, INJECTED_MESH, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
 use serde_json::{Value, json};
 
@@ -30,6 +30,7 @@ pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
         STATUS_ANNOTATION,
         INJECTED_BY,
         INJECTED_MESH,
+        INJECTED_UDP_REJECT,
         INJECTED_UID,
         INBOUND_PORT,
         INBOUND_CAPTURE,

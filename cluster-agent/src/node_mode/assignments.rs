@@ -1,12 +1,12 @@
 //! Computes which pods each node serves, and which conditions their workers' states ask for. Pure.
 
-use sealane_agent_inject::ProxyOptions;
+use sealane_agent_inject::{EgressCapturePlan, ProxyOptions};
 use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState, PortSet, WorkerCondition};
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::labels::WORKLOAD_API_VOLUME;
 use sealane_core::name::PodKey;
 use sealane_core::node_mode::{NODE_PROXY, WORKER_WARNING_PREFIX};
-use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
+use sealane_proto::agent::v1::{EgressCapture, EnrolledPod, WorkerSettings, WorkerState};
 use sealane_proto::convert::field;
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -95,7 +95,10 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
         uid: pod.uid.clone().unwrap_or_default(),
         addresses: pod.ips.iter().copied().map(field::address_bytes).collect(),
         grant: String::new(),
-        egress: None,
+        egress: EgressCapturePlan::of(index, &key.namespace, &pod.labels, &[]).map(|plan| EgressCapture {
+            reject_udp: plan.reject_udp_outside.is_some(),
+            cluster_ranges: plan.reject_udp_outside.iter().flatten().map(ToString::to_string).collect(),
+        }),
         settings: options.map(|options| WorkerSettings {
             proxy_flags: options.proxy_flags(),
             excluded_ports: numbers(&options.excluded_ports),

@@ -24,6 +24,7 @@ fn review(pod: Value) -> PodReview {
         removal: Vec::new(),
         ranges: vec!["10.96.0.0/12".parse().unwrap()],
         required_capture: None,
+        egress: None,
         hook_token: TOKEN,
         settings: settings("east"),
     }
@@ -44,6 +45,31 @@ fn app(container: Value) -> Value {
 
 fn admitted(review: &PodReview, verdict: &InjectionVerdict) -> Value {
     patch::apply(&review.pod, &review.outcome(&InjectOptions::default(), verdict).changes).unwrap()
+}
+
+#[test]
+fn only_a_meshed_pod_with_an_egress_policy_gets_udp_rules() {
+    use sealane_core::labels::{INJECT_LABEL, INJECTED_UDP_REJECT};
+    let audit = Some(EgressCapturePlan { reject_udp_outside: None });
+    let enforce = Some(EgressCapturePlan { reject_udp_outside: Some(vec!["10.1.0.0/16".parse().unwrap()]) });
+    for (labels, egress, expected) in [
+        (json!({MESH_LABEL: "sidecar"}), None, [0, 0, 0, 0]),
+        (json!({MESH_LABEL: "sidecar"}), audit, [2, 0, 0, 0]),
+        (json!({MESH_LABEL: "sidecar"}), enforce.clone(), [2, 1, 1, 1]),
+        (json!({INJECT_LABEL: "enabled"}), enforce, [0, 0, 0, 0]),
+    ] {
+        let pod = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "app"}]}});
+        let review = PodReview { egress, ..review(pod) };
+        let options = review.inject_options(&NamespaceState::default()).unwrap();
+        let pod = patch::apply(&review.pod, &review.outcome(&options, &InjectionVerdict::Requested).changes)
+            .unwrap();
+        let counts = |pod: &Value| {
+            ["--capture-dns", "--reject-udp", "--cluster-range=10.1.0.0/16", INJECTED_UDP_REJECT]
+                .map(|text| pod.to_string().matches(text).count())
+        };
+        assert_eq!(counts(&pod), expected);
+        assert_eq!(counts(&patch::apply(&pod, &strip::sidecar(&pod)).unwrap()), [0; 4]);
+    }
 }
 
 #[test]
