@@ -32,7 +32,7 @@ fn addresses(config: &SharedProxyConfig, service: &ServiceKey) -> BTreeSet<IpAdd
         |candidate: &&Candidate| config.peers.get(&candidate.cluster).is_none_or(|peer| !peer.own);
     let endpoints =
         import.import.candidates.iter().filter(is_remote).filter_map(|candidate| match candidate.path {
-            CandidateRoute::Direct { address, .. } => (*address != EXIT_ADDRESS).then_some(address),
+            CandidateRoute::Direct { address, .. } => (address != EXIT_ADDRESS).then_some(address),
             CandidateRoute::Gateway { .. } => None,
         });
     import.addresses.iter().copied().chain(endpoints).collect()

@@ -4,7 +4,7 @@
 //! other connections open at once, and their name is read from the bytes that pass.
 
 pub(crate) mod decision;
-pub(super) mod dial;
+pub(crate) mod dial;
 mod http;
 mod report;
 mod sniff;
