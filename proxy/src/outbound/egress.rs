@@ -20,7 +20,7 @@ use crate::listen::original_dst::{connect_original, forward_plain_with, record_e
 use crate::telemetry::connections::{ConnectionGuard, EGRESS_REVOKED, RevocationSignal};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::session_metrics::GaugeGuard;
-use decision::{EgressError, OutsideCall, OutsideRoute};
+use decision::{EgressCall, EgressError, OutsideRoute};
 use sealane_http::ClientProtocol;
 use sealane_route::egress::Via;
 use sniff::{FirstBytes, SniffedName};
@@ -43,7 +43,7 @@ const REFUSED_NAME_TIMEOUT: Duration = Duration::from_secs(1);
 struct EgressConnection<'a> {
     context: &'a Arc<ProxyContext>,
     from: SocketAddr,
-    call: OutsideCall,
+    call: EgressCall,
     /// Subscribed before the first decision, so that no change is missed.
     policy_changes: watch::Receiver<()>,
 }
@@ -51,7 +51,7 @@ struct EgressConnection<'a> {
 /// Serves a captured connection to the outside address `to`.
 pub(super) async fn serve(context: &Arc<ProxyContext>, client: TcpStream, from: SocketAddr, to: SocketAddr) {
     let policy_changes = context.current.egress_changes();
-    let connection = EgressConnection { context, from, call: OutsideCall::new(context, to), policy_changes };
+    let connection = EgressConnection { context, from, call: EgressCall::new(context, to), policy_changes };
     if context.current.load().egress.is_enforced() {
         // Box the future, so that a pod without a policy does not need its memory.
         Box::pin(connection.enforce(client)).await;

@@ -4,7 +4,7 @@
 
 use super::capture::{CaptureTarget, capture_target, local_target};
 use super::connect::NO_ENDPOINTS_MESSAGE;
-use super::egress::decision::OutsideCall;
+use super::egress::decision::EgressCall;
 use super::passthrough::UnroutedReason;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::{ConfigSnapshot, OutboundPort};
@@ -57,7 +57,7 @@ async fn check(context: &ProxyContext, query: SynQuery) -> SynVerdict {
     // No packet may leave before the EgressPolicies have decided, and a refused request must get its 403.
     if let CaptureTarget::Unrouted(to, UnroutedReason::OutsideCluster) = target
         && context.current.load().egress.is_enforced()
-        && timeout_at(deadline, OutsideCall::new(context, to).keeps_destination(context)).await != Ok(true)
+        && timeout_at(deadline, EgressCall::new(context, to).keeps_destination(context)).await != Ok(true)
     {
         return SynVerdict::Accept;
     }

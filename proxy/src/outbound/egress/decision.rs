@@ -27,7 +27,7 @@ const TCP_HOSTS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The destination of a connection or a request.
 #[derive(Debug, Clone)]
-pub(crate) struct OutsideCall {
+pub(crate) struct EgressCall {
     pub(crate) dialled: SocketAddr,
     /// The TLS server name or the `Host`.
     pub(crate) claimed_name: Option<HostName>,
@@ -85,7 +85,7 @@ impl OutsideRoute {
     }
 }
 
-impl fmt::Display for OutsideCall {
+impl fmt::Display for EgressCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.claimed_name {
             Some(name) => write!(f, "{name}:{}", self.dialled.port()),
@@ -94,11 +94,11 @@ impl fmt::Display for OutsideCall {
     }
 }
 
-impl OutsideCall {
+impl EgressCall {
     pub(crate) fn new(context: &ProxyContext, dialled: SocketAddr) -> Self {
         let dns_names =
             if is_host_local(dialled.ip()) { Vec::new() } else { context.resolver.names_of(dialled.ip()) };
-        OutsideCall { dialled, claimed_name: None, named_by: OutsideProtocol::Tls, dns_names }
+        EgressCall { dialled, claimed_name: None, named_by: OutsideProtocol::Tls, dns_names }
     }
 
     pub(crate) fn destination(&self) -> EgressDestination<'_> {
@@ -199,7 +199,7 @@ impl OutsideCall {
         let (mut allowed, mut error) = (Vec::new(), EgressError::NoAddress(name.clone()));
         for address in addresses.into_iter().take(MAX_ADDRESSES) {
             let to = SocketAddr::new(address.to_canonical(), dialled.port());
-            let call = OutsideCall { claimed_name: Some(name.clone()), ..OutsideCall::new(context, to) };
+            let call = EgressCall { claimed_name: Some(name.clone()), ..EgressCall::new(context, to) };
             let unnamed = EgressDestination { claimed_name: None, dns_names: &[], ..call.destination() };
             match (table.decide(&call.destination()).path, table.decide(&unnamed).path) {
                 (Err(denial), _) => error = call.denied(denial),

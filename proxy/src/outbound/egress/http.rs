@@ -3,7 +3,7 @@
 //! Invariant: an upstream connection carries only the requests of one client to one host.
 
 use super::EgressConnection;
-use super::decision::{EgressError, OutsideCall, OutsideRoute};
+use super::decision::{EgressCall, EgressError, OutsideRoute};
 use super::dial::{connect_any, exit_port};
 use super::sniff::FirstBytes;
 use crate::context::ProxyContext;
@@ -39,7 +39,7 @@ const MAX_ATTEMPTS: usize = 3;
 struct EgressClient {
     context: Arc<ProxyContext>,
     from: SocketAddr,
-    call: OutsideCall,
+    call: EgressCall,
     hosts: Mutex<Vec<Arc<HostPool>>>,
 }
 
@@ -47,7 +47,7 @@ struct EgressClient {
 struct HostPool {
     /// Tells the hosts of pinned connections apart.
     id: u64,
-    call: OutsideCall,
+    call: EgressCall,
     exit: Option<Via>,
     pool: Arc<ConnectionPool>,
 }
@@ -97,13 +97,13 @@ impl EgressClient {
     }
 
     async fn decide(self: Arc<Self>, claimed_name: Option<HostName>) -> Result<AllowedRequest, EgressError> {
-        let call = OutsideCall { claimed_name, named_by: OutsideProtocol::Http, ..self.call.clone() };
+        let call = EgressCall { claimed_name, named_by: OutsideProtocol::Http, ..self.call.clone() };
         let route = call.route(&self.context).await;
         let route = route.inspect_err(|error| call.record_failure(&self.context, self.from, error))?;
         Ok(AllowedRequest { host: self.host_pool(call, route.exit()), route })
     }
 
-    fn host_pool(&self, call: OutsideCall, exit: Option<&Via>) -> Arc<HostPool> {
+    fn host_pool(&self, call: EgressCall, exit: Option<&Via>) -> Arc<HostPool> {
         let mut hosts = self.hosts();
         if let Some(host) =
             hosts.iter().find(|it| it.call.claimed_name == call.claimed_name && it.exit.as_ref() == exit)

@@ -1,15 +1,15 @@
 //! Reports outside connections with their verdicts, for `stat`, `status` and suggestions.
 
-use super::decision::{EgressError, OutsideCall};
+use super::decision::{EgressCall, EgressError};
 use crate::context::ProxyContext;
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
-use crate::telemetry::observed_calls;
+use crate::telemetry::observed_calls::OutsideCall;
 use sealane_core::diagnostics::outside::{EgressVerdict, OutsideProtocol};
 use sealane_route::egress::Via;
 use std::net::SocketAddr;
 
-impl OutsideCall {
+impl EgressCall {
     /// Attributes an allowed connection to this destination.
     pub(super) fn record(&self, context: &ProxyContext, connection: &ConnectionGuard, exit: Option<&Via>) {
         let snapshot = context.current.load();
@@ -40,8 +40,8 @@ impl OutsideCall {
         connection.end(result, error.to_string());
     }
 
-    fn to_report(&self) -> observed_calls::OutsideCall<'_> {
-        observed_calls::OutsideCall {
+    fn to_report(&self) -> OutsideCall<'_> {
+        OutsideCall {
             to: self.dialled,
             claimed_name: self.claimed_name.as_ref(),
             dns_names: &self.dns_names,

@@ -7,7 +7,7 @@ use super::trace::TestCallTrace;
 use crate::context::ProxyContext;
 use crate::outbound::call::OutboundCall;
 use crate::outbound::connect::ConnectAttempts;
-use crate::outbound::egress::decision::{OutsideCall, OutsideRoute, is_outside};
+use crate::outbound::egress::decision::{EgressCall, OutsideRoute, is_outside};
 use crate::outbound::egress::dial::{connect_any, exit_port};
 use crate::outbound::exit::ExitTarget;
 use crate::outbound::test_observer::{StepFailure, TestCallObserver, TestStep};
@@ -40,7 +40,7 @@ pub(super) async fn run(
     };
     let (mut direct, mut exit, mut refusal) = (Vec::new(), None, None);
     for address in addresses {
-        let mut call = OutsideCall::new(context, SocketAddr::new(address.to_canonical(), port));
+        let mut call = EgressCall::new(context, SocketAddr::new(address.to_canonical(), port));
         call.claimed_name.clone_from(&name);
         call.resolve_tcp_hosts(context).await;
         match call.route(context).await {
