@@ -99,6 +99,29 @@ async fn enforced_deny_refuses_everybody_under_an_older_agent_also_after_restart
 }
 
 #[tokio::test]
+async fn egress_policies_outlast_crashes_and_agents_that_send_none() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || {
+        let mut discovery = discovery(&SharedConfig::new());
+        discovery.store = Some(ConfigStore::new(directory.path()));
+        discovery.restore();
+        discovery
+    };
+    // A policy with an unknown mode is enforced.
+    let one = vec![wire::EgressPolicy::default()];
+    for (policies, is_enforced) in [(Some(one), true), (None, true), (Some(Vec::new()), false)] {
+        let (mut discovery, hello) = (start(), Some(hello::hello(None)));
+        discovery
+            .welcome(wire::ProxyWelcome { hello, cluster: "east".to_owned(), ..Default::default() })
+            .unwrap();
+        discovery.receive(delta(1, true)).await.unwrap();
+        let own_egress = policies.map(|policies| wire::OwnEgress { policies });
+        discovery.receive(wire::ProxyDelta { own_egress, ..delta(1, false) }).await.unwrap();
+        assert_eq!([discovery, start()].map(|it| it.current.load().egress.is_enforced()), [is_enforced; 2]);
+    }
+}
+
+#[tokio::test]
 async fn proxy_without_a_state_directory_clears_its_save_deadline() {
     let mut discovery = discovery(&SharedConfig::new());
     discovery.receive(delta(7, true)).await.unwrap();

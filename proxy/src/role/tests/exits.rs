@@ -8,7 +8,8 @@ use crate::outbound::call::OutboundCall;
 use crate::session::exit_connect::ExitTarget;
 use sealane_proto::agent::v1 as wire;
 use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
-use sealane_route::egress::HostName;
+use sealane_route::egress::{EgressPolicy, EgressRule, EgressTable, HostName, Via};
+use sealane_route::hostname::HostPattern;
 use sealane_runtime::file::{self, FileAccess};
 use sealane_trust::pem::encode_certificates;
 
@@ -47,7 +48,9 @@ impl Exits {
             gateways.push(gateway);
         }
         gateways[1].context.resolver.learn_for_test("north.test", &[LOCALHOST]);
-        client.apply(vec![outbound(candidates)]);
+        let ConfigItem::Outbound(mut item) = outbound(candidates) else { unreachable!() };
+        item.import.ports[0].port = app.port();
+        client.apply(vec![ConfigItem::Outbound(item)]);
         Exits { client, gateways, certificates, app, has_sessions: true }
     }
 
@@ -61,7 +64,9 @@ impl Exits {
         let exit = Some(Arc::new(ExitConfig::from_wire(exit.clone(), &service(), false).unwrap()));
         let endpoint = TargetItem { exit, access, ..target(ENDPOINT, None, self.app) };
         for gateway in &mut self.gateways {
-            let item = inbound(vec![endpoint.clone()], &["east"]);
+            let ConfigItem::Inbound(item) = inbound(Vec::new(), &["east"]) else { unreachable!() };
+            let ports = [(self.app.port(), vec![endpoint.clone()])].into();
+            let item = ConfigItem::Inbound(InboundItem { ports, ..item });
             gateway.apply(vec![if self.has_sessions { with_sessions(item) } else { item }]);
         }
     }
@@ -71,7 +76,7 @@ impl Exits {
         let ((socket, entry), context) = (listener().await, &self.client.context);
         let target = ExitTarget { host: HostName::parse(host).unwrap(), port: self.app.port() };
         let snapshot = context.current.load();
-        let choices = &snapshot.outbound[&service()].ports[&80].choices;
+        let choices = &snapshot.outbound[&service()].ports[&self.app.port()].choices;
         let call = OutboundCall {
             choices,
             client: None,
@@ -137,6 +142,48 @@ async fn an_exit_dials_nothing_for_another_host_a_local_address_or_a_denied_call
     exits.configure(&wire::Exit { allowed_ranges: Vec::new(), ..exit }, None);
     exits.assert_refused("local.test", "only loopback").await;
     assert_eq!(host.into_std().unwrap().accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
+async fn via_uses_only_its_clusters_in_their_order_and_never_dials_directly() {
+    let (host, address) = listener().await;
+    let mut exits = Exits::start(address).await;
+    exits.configure(&exit_to("*.test"), None);
+    let (context, dialled) = (&exits.client.context, SocketAddr::from(([127, 200, 0, 2], address.port())));
+    let send = async |clusters: &[&str], bytes: &[u8]| {
+        let via = Some(Via { service: service(), clusters: clusters.iter().map(|it| name(it)).collect() });
+        let hosts = vec![HostPattern::parse("*.test").unwrap()];
+        let rules = vec![EgressRule { hosts, ports: vec![address.port()], via, ..Default::default() }];
+        let policy =
+            EgressPolicy { name: "shop/web".to_owned(), mode: PolicyMode::Enforce, is_ceiling: false, rules };
+        let (egress, mesh) = (Some(Arc::new(EgressTable::new(vec![policy]))), Some(MeshItem::default()));
+        context.current.store(exits.client.builder().apply(ConfigDelta {
+            egress,
+            mesh,
+            ..Default::default()
+        }));
+        let mut client = local_calls::connect(context, dialled).await;
+        client.write_all(bytes).await.unwrap();
+        client
+    };
+    let hello = crate::tls::client_hello::tests::real("local.test");
+    for clusters in [["north", "west"], ["west", "north"]] {
+        for bytes in [&hello[..], b"GET / HTTP/1.1\r\nHost: local.test\r\n\r\n"] {
+            let (_client, mut received) = (send(&clusters, bytes).await, vec![0; bytes.len()]);
+            let (mut server, _) = tokio::time::timeout(WAIT_TIMEOUT, host.accept()).await.unwrap().unwrap();
+            server.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, bytes);
+            assert_eq!(local_calls::last_connection(context, "outbound")["cluster"], clusters[0]);
+        }
+    }
+    for cluster in ["west", "south"] {
+        let (mut client, mut status) =
+            (send(&[cluster], b"GET / HTTP/1.1\r\nHost: north.test\r\n\r\n").await, [0; 12]);
+        tokio::time::timeout(WAIT_TIMEOUT, client.read_exact(&mut status)).await.unwrap().unwrap();
+        assert_eq!(&status, b"HTTP/1.1 503");
+    }
+    let reason = local_calls::last_connection(context, "passthrough")["reason"].to_string();
+    assert!(reason.contains("no cluster in via.clusters"), "{reason}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod agent;
 mod called;
+mod egress;
 mod import_lookups;
 mod kube_proxy;
 mod lookups;
@@ -27,7 +28,7 @@ const CLUSTER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 0, 1));
 const SERVICE: SocketAddr = SocketAddr::new(CLUSTER_IP, 80);
 
 /// Opens a connection that the proxy treats as captured on its way to `to`.
-async fn connect(context: &Arc<ProxyContext>, to: SocketAddr) -> TcpStream {
+pub(super) async fn connect(context: &Arc<ProxyContext>, to: SocketAddr) -> TcpStream {
     let (listener, address) = listener().await;
     let client = TcpStream::connect(address).await.unwrap();
     let (stream, from) = listener.accept().await.unwrap();
@@ -54,7 +55,7 @@ async fn app_at(ip: IpAddr, greeting: &'static str) -> SocketAddr {
 }
 
 /// The newest record of a direction in the connection log.
-fn last_connection(context: &ProxyContext, direction: &str) -> serde_json::Value {
+pub(super) fn last_connection(context: &ProxyContext, direction: &str) -> serde_json::Value {
     let dump = serde_json::to_value(context.connections.dump()).unwrap();
     dump.as_array().unwrap().iter().rfind(|record| record["direction"] == direction).unwrap().clone()
 }

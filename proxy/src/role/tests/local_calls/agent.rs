@@ -21,6 +21,8 @@ pub(super) struct AgentState {
     pub(super) answers: BTreeMap<IpAddr, Kind>,
     /// The imports that come with the answer for an address.
     pub(super) imports: BTreeMap<IpAddr, wire::ProxyItem>,
+    pub(super) unmeshed_pods: BTreeSet<IpAddr>,
+    own_egress: Option<wire::OwnEgress>,
     pub(super) subscribed: BTreeSet<IpAddr>,
     /// Whether lookups get no answer.
     pub(super) is_silent: bool,
@@ -32,13 +34,10 @@ pub(super) struct AgentState {
 impl AgentState {
     pub(super) fn send(&self, full: bool, addresses: &[IpAddr], deletes: Vec<Vec<u8>>) {
         let answer = |address: &IpAddr| {
+            let in_cluster = self.unmeshed_pods.contains(address);
             let (kind, address) = (self.answers.get(address).cloned(), field::address_bytes(*address));
             wire::ProxyItem {
-                kind: Some(proxy_item::Kind::Local(wire::LocalDestination {
-                    address,
-                    kind,
-                    in_cluster: false,
-                })),
+                kind: Some(proxy_item::Kind::Local(wire::LocalDestination { address, kind, in_cluster })),
             }
         };
         let key = |address| wire::ProxyItemKey { kind: Some(proxy_item_key::Kind::Local(address)) };
@@ -52,6 +51,7 @@ impl AgentState {
             full,
             upserts: addresses.iter().map(answer).chain(peers).chain(imports).collect(),
             deletes: deletes.into_iter().map(key).chain(deleted_import).collect(),
+            own_egress: self.own_egress.clone(),
             mesh: Some(self.mesh.clone()),
             ..Default::default()
         }));
@@ -160,6 +160,21 @@ impl MockAgent {
         if state.subscribed.contains(&address) {
             state.send(false, &[address], Vec::new());
         }
+    }
+
+    /// Sets the EgressPolicy `shop/web`, and waits until the caller has it.
+    pub(super) async fn set_egress(
+        &self,
+        caller: &Caller,
+        mode: wire::AccessMode,
+        rules: Vec<wire::EgressRule>,
+    ) {
+        let mut changes = caller.context.current.egress_changes();
+        let policy =
+            wire::EgressPolicy { name: "shop/web".to_owned(), mode: mode.into(), ceiling: false, rules };
+        self.state().own_egress = Some(wire::OwnEgress { policies: vec![policy] });
+        self.state().send(false, &[], Vec::new());
+        timeout(WAIT_TIMEOUT, changes.changed()).await.unwrap().unwrap();
     }
 
     /// Ends the config stream, refuses new ones, and waits until the caller has noticed.

@@ -92,3 +92,11 @@ async fn an_address_without_an_answer_is_not_dialled() {
     assert_eq!(worker.verdict(app).await, SynVerdict::Accept);
     assert_eq!(server.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }
+
+#[tokio::test]
+async fn an_address_that_an_egress_policy_refuses_is_not_dialled() {
+    let (worker, (server, app)) = (Worker::start().await, idle_server(egress::OTHER_IP));
+    worker.mesh.agent.set_egress(&worker.mesh.caller, wire::AccessMode::Enforce, Vec::new()).await;
+    assert_eq!(worker.verdict(app).await, SynVerdict::Accept);
+    assert_eq!(server.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+}
