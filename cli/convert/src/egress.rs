@@ -166,7 +166,10 @@ fn add_policy(output: &mut Output<'_>, name: &str, list: &Allowlist<'_>) {
             "mode": if list.is_enforced() { "Enforce" } else { "Audit" },
             "rules": rules,
         });
-        let policy = manifest(SEALANE_VERSION, "EgressPolicy", (namespace, name), spec);
+        let mut policy = manifest(SEALANE_VERSION, "EgressPolicy", (namespace, name), spec);
+        if rules.is_empty() {
+            policy["spec"]["rules"] = json!([]);
+        }
         // It is printed even if its source has an error: without it, the pods could connect to any host.
         if check_manifest(&list.source, &policy) {
             output.add(Vec::new(), policy);

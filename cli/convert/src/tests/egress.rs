@@ -91,7 +91,7 @@ fn each_pod_gets_the_hosts_of_only_one_sidecar() {
         "shop: {podSelector: {matchLabels: {app: cart}}, mode: Enforce, rules: [{hosts: [bank.example], ports: [443]}]}",
     ]);
     converted(&["Sidecar default {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}"])
-        .assert_egress(&["shop: {mode: Enforce}"]);
+        .assert_egress(&["shop: {mode: Enforce, rules: []}"]);
     converted(&[STRICT, "Sidecar default {outboundTrafficPolicy: {mode: ALLOW_ANY}}"]).assert_egress(&[]);
 }
 
@@ -106,7 +106,7 @@ fn an_entry_that_cannot_be_converted_allows_nothing() {
         ("hosts: [a.example], addresses: [192.0.2.1]", "spec"),
     ] {
         converted(&[STRICT, &format!("ServiceEntry a {{{fields}}}")])
-            .assert_egress(&["sealane-system: {mode: Enforce}"])
+            .assert_egress(&["sealane-system: {mode: Enforce, rules: []}"])
             .assert_findings(&["", finding]);
     }
 }
@@ -157,7 +157,7 @@ fn lost_conditions_and_backends_of_a_route_are_widenings() {
         .assert_widenings(&[]);
     http("rules: [{matches: [{path: {value: /get}}]}]").assert_widenings(&["spec", "spec.rules[0].matches"]);
     http("rules: [{backendRefs: [{name: cart, port: 80}]}]")
-        .assert_egress(&["shop: {mode: Enforce}"])
+        .assert_egress(&["shop: {mode: Enforce, rules: []}"])
         .assert_widenings(&["spec.rules[0]"]);
 }
 
@@ -173,7 +173,7 @@ fn an_invalid_network_or_route_allows_nothing() {
         &route("HTTPRoute", "port: 80, namespace: other", ""),
     ] {
         let conversion = converted(&[DENY, object]);
-        conversion.assert_egress(&["shop: {mode: Enforce}"]);
+        conversion.assert_egress(&["shop: {mode: Enforce, rules: []}"]);
         assert!(conversion.findings.iter().any(|it| it.severity == Severity::Error), "{object}");
     }
 }
@@ -197,13 +197,15 @@ fn the_smallest_network_decides_and_other_addresses_are_allowed() {
 
 #[test]
 fn a_global_network_is_a_ceiling_unless_a_namespace_allows_more() {
-    converted(&[GLOBAL_DENY]).assert_egress(&["sealane-system: {mode: Enforce}"]).assert_widenings(&[]);
+    converted(&[GLOBAL_DENY])
+        .assert_egress(&["sealane-system: {mode: Enforce, rules: []}"])
+        .assert_widenings(&[]);
     converted(&[GLOBAL_DENY, "linkerd:EgressNetwork ops/all {trafficPolicy: Allow}"])
-        .assert_egress(&["shop: {mode: Enforce}"])
+        .assert_egress(&["shop: {mode: Enforce, rules: []}"])
         .assert_widenings(&["EgressNetwork linkerd-egress/all"]);
     let own = route("HTTPRoute", "port: 80, namespace: linkerd-egress", "hostnames: [a.example]");
     converted(&[GLOBAL_DENY, &own, "Service ops/backup {}"]).assert_egress(&[
         "shop: {mode: Enforce, rules: [{hosts: [a.example], ports: [80]}]}",
-        "ops: {mode: Enforce}",
+        "ops: {mode: Enforce, rules: []}",
     ]);
 }
