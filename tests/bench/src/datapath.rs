@@ -10,6 +10,7 @@ mod access_rule;
 mod backend;
 mod baseline;
 mod clusters;
+pub(crate) mod egress;
 pub(crate) mod envoy;
 mod figure;
 mod grpc;
@@ -292,7 +293,7 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
     };
     let network = namespace::enter_if_possible();
     raise_descriptor_limit()?;
-    let services = args.includes_load(LoadKind::Services).then(services::check_requirements);
+    let services = args.includes_load(LoadKind::Services).then(namespace::check_can_redirect);
     let skipped = services.as_ref().and_then(|checked| checked.as_ref().err());
     let skipped = skipped.map(|why| format!("The load `services` is SKIPPED: {why:#}."));
     skipped.iter().for_each(|note| eprintln!("{note}"));

@@ -72,6 +72,8 @@ enum BenchCommand {
     /// Measure a Gateway's requests, TLS handshakes, large route tables and route changes, compared with HAProxy, nginx and
     /// Envoy.
     Ingress(datapath::ingress::IngressArgs),
+    /// Measure a sidecar's connections to an outside host, with and without EgressPolicies, and an agent's list of observed calls.
+    Egress(datapath::egress::EgressArgs),
     /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
     /// that does not read, or packet loss.
     Link(datapath::link::LinkArgs),
@@ -119,6 +121,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Node(args) => datapath::node::run(args).await,
         BenchCommand::Outliers(args) => outliers::run(args).await,
         BenchCommand::Ingress(args) => datapath::ingress::run(args).await,
+        BenchCommand::Egress(args) => datapath::egress::run(args).await,
         BenchCommand::Link(args) => datapath::link::run(args).await,
     }
 }

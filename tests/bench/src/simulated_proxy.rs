@@ -1,4 +1,4 @@
-//! A simulated proxy that only receives configuration from its agent.
+//! A simulated proxy that receives configuration from its agent, and carries no traffic.
 //!
 //! Like a real proxy, it gets an SVID with a workload token and opens the config stream. As a sidecar without a pod it
 //! receives every import. It records when each delta is parsed, and acknowledges it.
@@ -13,6 +13,7 @@ use sealane_proto::agent::v1::proxy_item::Kind as Item;
 use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::hello;
+use sealane_proto::summary::v1::CallReport;
 use sealane_proto::types::v1::{Import, candidate};
 use sealane_route::table::Routing;
 use sealane_runtime::file;
@@ -61,6 +62,7 @@ pub(crate) struct SimulatedProxy {
     seen: Arc<ImportCounters>,
     arrivals: mpsc::Receiver<(u32, Instant)>,
     wanted: u32,
+    requests: mpsc::Sender<wire::ProxyRequest>,
     stream: JoinSet<Result<()>>,
 }
 
@@ -105,8 +107,14 @@ impl SimulatedProxy {
         let replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
         let (seen, (arrival_sender, arrivals)) = (Arc::<ImportCounters>::default(), mpsc::channel(256));
         let mut stream = JoinSet::new();
-        stream.spawn(listen(replies, requests, seen.clone(), (change, arrival_sender)));
-        Ok(SimulatedProxy { seen, arrivals, wanted: 0, stream })
+        stream.spawn(listen(replies, requests.clone(), seen.clone(), (change, arrival_sender)));
+        Ok(SimulatedProxy { seen, arrivals, wanted: 0, requests, stream })
+    }
+
+    /// Sends observed calls to the agent.
+    pub(crate) async fn report_calls(&self, report: CallReport) -> Result<()> {
+        let request = wire::ProxyRequest { kind: Some(Request::Calls(report)) };
+        self.requests.send(request).await.context("the agent's stream ended")
     }
 
     /// Waits until this many services have been received.

@@ -38,8 +38,12 @@ pub(crate) fn post_request() -> Vec<u8> {
     [head.as_bytes(), POST_BODY].concat()
 }
 
-/// Whether these bytes are a complete HTTP request. Only its end is compared, because a proxy may have added headers.
+/// Whether these bytes are a complete TLS handshake record or HTTP request. Only a request's end is compared, because a proxy may have
+/// added headers.
 fn is_complete_request(request: &[u8]) -> bool {
+    if let [0x16, _, _, high, low, record @ ..] = request {
+        return record.len() == usize::from(u16::from_be_bytes([*high, *low]));
+    }
     request.ends_with(if request.starts_with(b"POST ") { POST_BODY } else { b"\r\n\r\n" })
 }
 
@@ -195,7 +199,9 @@ mod tests {
 
     #[test]
     fn a_request_is_complete_with_its_last_byte() {
-        for request in [REQUEST, &post_request()] {
+        for request in
+            [REQUEST, &post_request(), &sealane_lab::faults::flood::client_hello("a.test").unwrap()]
+        {
             assert_eq!(
                 (0..=request.len()).find(|n| is_complete_request(&request[..*n])),
                 Some(request.len())

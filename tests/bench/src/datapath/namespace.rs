@@ -1,7 +1,7 @@
 //! A private network namespace for the run, with no other traffic and one congestion control for all sockets, including the
 //! proxies'.
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -70,4 +70,37 @@ pub(crate) fn set_congestion_control(name: &str) -> Result<()> {
     std::fs::write(CONGESTION_CONTROL, name).with_context(|| {
         format!("{name} can not be used: choose one of /proc/sys/net/ipv4/tcp_allowed_congestion_control")
     })
+}
+
+/// Checks that this process may redirect traffic.
+///
+/// # Errors
+/// Fails outside the benchmark's network namespace, or if `nft` does not work.
+pub(super) fn check_can_redirect() -> Result<()> {
+    ensure!(inside(), "the redirect to a sidecar needs a network namespace");
+    run("nft", "list ruleset")
+}
+
+/// Makes all addresses of a range local.
+pub(super) fn route_to_loopback(range: &str) -> Result<()> {
+    run("ip", &format!("route replace local {range} dev lo src 127.0.0.1"))
+}
+
+/// Redirects the connections to one port of a range to a capture listener, except those of the proxies.
+pub(super) fn redirect(range: &str, port: u16, capture_port: u16) -> Result<()> {
+    sealane_tests::namespace::apply_nft_rules(&format!(
+        "table ip capture {{
+           chain output {{
+             type nat hook output priority -100;
+             meta mark != 0x5ea1 ip daddr {range} tcp dport {port} redirect to :{capture_port}
+           }}
+         }}"
+    ))
+}
+
+fn run(program: &str, arguments: &str) -> Result<()> {
+    let output = Command::new(program).args(arguments.split(' ')).output();
+    let output = output.with_context(|| format!("cannot run {program}"))?;
+    ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
 }

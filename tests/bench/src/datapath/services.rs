@@ -13,7 +13,6 @@ use sealane_demo::harness::{
     LabCluster, LabClusterSpec, LocalFederation, LocalPodSpec, inspect, manifests, wait,
 };
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::time::Duration;
 
 /// The numbers of Services in the small and in the large cluster.
@@ -36,34 +35,9 @@ pub(crate) struct SidecarMemory {
     anonymous: f64,
 }
 
-/// Checks that this process may redirect traffic.
-///
-/// # Errors
-/// Fails outside the benchmark's network namespace, or if `nft` does not work.
-pub(super) fn check_requirements() -> Result<()> {
-    ensure!(namespace::inside(), "it needs a network namespace");
-    run("nft", "list ruleset")
-}
-
-fn run(program: &str, arguments: &str) -> Result<()> {
-    let output = Command::new(program).args(arguments.split(' ')).output();
-    let output = output.with_context(|| format!("cannot run {program}"))?;
-    ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(())
-}
-
-/// Redirects connections to cluster IPs to the capture listener, except those of the proxies.
 pub(super) fn redirect_cluster_ips() -> Result<()> {
-    run("ip", &format!("route replace local {SERVICE_CIDR} dev lo src 127.0.0.1"))?;
-    sealane_tests::namespace::apply_nft_rules(&format!(
-        "table ip capture {{
-           chain output {{
-             type nat hook output priority -100;
-             meta mark 0x5ea1 return
-             ip daddr {SERVICE_CIDR} tcp dport {SERVICE_PORT} redirect to :{CAPTURE_PORT}
-           }}
-         }}"
-    ))
+    namespace::route_to_loopback(SERVICE_CIDR)?;
+    namespace::redirect(SERVICE_CIDR, SERVICE_PORT, CAPTURE_PORT)
 }
 
 /// Measures both cluster sizes, each with new processes.
