@@ -202,9 +202,9 @@ rbac:
   # -- Whether to create the agent's roles and role bindings; the agent cannot work without them
   create: true
   aggregate:
-    # -- Whether the ClusterRole `view` also reads ServiceImports, ServiceExports, ForeignServices, AccessPolicies and TrafficPolicies
+    # -- Whether the ClusterRole `view` also reads ServiceImports, ServiceExports, ForeignServices, AccessPolicies, EgressPolicies and TrafficPolicies
     view: true
-    # -- Whether the ClusterRoles `edit` and `admin` also write ServiceExports, ForeignServices, AccessPolicies and TrafficPolicies
+    # -- Whether the ClusterRoles `edit` and `admin` also write ServiceExports, ForeignServices, AccessPolicies, EgressPolicies and TrafficPolicies
     edit: false
   coreDNS:
     # -- Whether CoreDNS may read ServiceImports, which its standard role does not allow. It needs this to serve

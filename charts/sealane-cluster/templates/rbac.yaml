@@ -70,13 +70,13 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceimports/status]
     verbs: [patch]
-  # Source: access policies. Sink: reads one if its conditions differ from the last write.
+  # Source: access and egress policies. Sink: reads one if its conditions differ from the last write.
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies]
+    resources: [accesspolicies, egresspolicies]
     verbs: [get, list, watch]
   # Sink: the conditions Accepted, Enforced and CallersRefused.
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies/status]
+    resources: [accesspolicies/status, egresspolicies/status]
     verbs: [patch]
   # Source: routes, the grants for their backends, and traffic policies. The pre-delete Job gets each to remove its status.
   - apiGroups: [gateway.networking.k8s.io]
@@ -197,7 +197,7 @@ rules:
     resources: [serviceexports, serviceimports]
     verbs: [get, list, watch]
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies, trafficpolicies, foreignservices]
+    resources: [accesspolicies, egresspolicies, trafficpolicies, foreignservices]
     verbs: [get, list, watch]
 {{- end }}
 {{- if .Values.rbac.aggregate.edit }}
@@ -215,7 +215,7 @@ rules:
     resources: [serviceexports]
     verbs: [create, update, patch, delete, deletecollection]
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies, trafficpolicies, foreignservices]
+    resources: [accesspolicies, egresspolicies, trafficpolicies, foreignservices]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}
 {{- /* If an upgrade reuses an earlier chart's values, `coreDNS` is missing or has only the keys set now. */}}

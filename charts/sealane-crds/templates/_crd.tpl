@@ -60,7 +60,7 @@ oldest. Where `lookup` finds no cluster, a Job decides the same there (cli/src/c
 {{/* The files that are to be installed, as JSON: the name of each, and auto or always. */}}
 {{- define "sealane-crds.wanted" -}}
 {{- $wanted := dict -}}
-{{- range $file, $install := dict "serviceexports" .Values.mcs.install "serviceimports" .Values.mcs.install "clusterproperties" .Values.about.install "accesspolicies" (include "sealane-crds.own" .) "admissions" (include "sealane-crds.own" .) "trafficpolicies" (include "sealane-crds.own" .) "foreignmeshes" (include "sealane-crds.own" .) "foreignservices" (include "sealane-crds.own" .) -}}
+{{- range $file, $install := dict "serviceexports" .Values.mcs.install "serviceimports" .Values.mcs.install "clusterproperties" .Values.about.install "accesspolicies" (include "sealane-crds.own" .) "admissions" (include "sealane-crds.own" .) "egresspolicies" (include "sealane-crds.own" .) "trafficpolicies" (include "sealane-crds.own" .) "foreignmeshes" (include "sealane-crds.own" .) "foreignservices" (include "sealane-crds.own" .) -}}
 {{- if ne $install "never" }}{{ $_ := set $wanted $file $install }}{{ end -}}
 {{- end -}}
 {{- toJson $wanted -}}

@@ -82,13 +82,14 @@ const fn route(kind: &'static str, plural: &'static str) -> UninstallKind {
     UninstallKind { group: sealane_route::object::GATEWAY_GROUP, versions, kind, plural, name: None }
 }
 
-/// The kinds of user-owned objects whose status the agents write by merge patch.
-pub(super) const WITH_ROUTE_STATUS: [UninstallKind; 7] = [
+/// The kinds of user-owned objects whose status is removed by merge patch. The agents may lack the permissions for them.
+pub(super) const WITH_ROUTE_STATUS: [UninstallKind; 8] = [
     route("HTTPRoute", "httproutes"),
     route("GRPCRoute", "grpcroutes"),
     route("TLSRoute", "tlsroutes"),
     route("TCPRoute", "tcproutes"),
     UninstallKind { kind: "TrafficPolicy", plural: "trafficpolicies", ..ACCESS_POLICY },
+    UninstallKind { kind: "EgressPolicy", plural: "egresspolicies", ..ACCESS_POLICY },
     UninstallKind { kind: "ForeignMesh", plural: "foreignmeshes", ..ACCESS_POLICY },
     UninstallKind { kind: "ForeignService", plural: "foreignservices", ..ACCESS_POLICY },
 ];

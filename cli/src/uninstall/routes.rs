@@ -1,4 +1,4 @@
-//! Removes the agents' entries from the status of routes, TrafficPolicies and foreign objects. Other controllers' entries stay.
+//! Removes the agents' entries from the status of routes, TrafficPolicies, EgressPolicies and foreign objects. Other controllers' entries stay.
 
 use super::kinds::WITH_ROUTE_STATUS;
 use super::pagination::PagedList;

@@ -81,11 +81,13 @@ struct PermissionUse {
 }
 
 /// Permissions that this test does not exercise, or only by chance, each with the reason.
-const UNEXERCISED_PERMISSIONS: [(&str, &str, &str); 6] = [
+const UNEXERCISED_PERMISSIONS: [(&str, &str, &str); 8] = [
     ("serviceexports.multicluster.x-k8s.io", "get", "its status was changed in the moment of a write"),
     ("serviceimports.multicluster.x-k8s.io", "get", "somebody made or changed it in the moment of a write"),
     ("accesspolicies.sealane.dev", "get", "there is none"),
     ("accesspolicies/status.sealane.dev", "patch", "there is none"),
+    ("egresspolicies.sealane.dev", "get", "there is none"),
+    ("egresspolicies/status.sealane.dev", "patch", "there is none"),
     ("events.events.k8s.io", "patch", "an Event happens again"),
     ("tokenreviews.authentication.k8s.io", "create", "no proxy comes with a ServiceAccount token"),
 ];

@@ -1,0 +1,1 @@
+{{- include "sealane-crds.crd" (dict "root" . "file" "egresspolicies" "install" (include "sealane-crds.own" .)) }}
