@@ -1,4 +1,4 @@
-//! Keeps the findings about AccessPolicies up to date, and selects the findings for a summary.
+//! Keeps the findings about AccessPolicies and EgressPolicies up to date, and selects the findings for a summary.
 
 use sealane_agent_model::access_findings::access_findings;
 use sealane_agent_model::desired::ConditionDraft;
@@ -38,14 +38,13 @@ impl AccessPolicyStates {
     }
 }
 
-/// Publishes the findings about AccessPolicies while this replica is the leader, until it is dropped.
-pub(crate) async fn watch_access_policies(
-    mut inputs: PolicyStatusInputs,
-    publish: impl Fn(Vec<ConfigFinding>),
-) {
+/// Publishes the findings about AccessPolicies and EgressPolicies while this replica is the leader, until it is dropped.
+pub(crate) async fn watch_policies(mut inputs: PolicyStatusInputs, publish: impl Fn(Vec<ConfigFinding>)) {
     loop {
         inputs.leadership.wait_for_term().await;
-        publish(AccessPolicyStates::of(&mut inputs).findings);
+        let mut findings = AccessPolicyStates::of(&mut inputs).findings;
+        findings.extend(inputs.egress_statuses().into_values().flat_map(|status| status.findings));
+        publish(findings);
         tokio::time::sleep(MIN_CHECK_INTERVAL).await;
         tokio::select! {
             () = next_change(&mut inputs.catalog) => {}

@@ -10,6 +10,7 @@ mod condition;
 mod config_inputs;
 pub mod config_journal;
 pub mod desired;
+pub mod egress_status;
 pub mod foreign;
 pub mod gateway_ports;
 pub mod gateway_state;

@@ -1,7 +1,7 @@
 //! Joins the compiled routes with what the proxies and the servers support, for the sinks and for `sealane status`.
 
 use super::channels::AgentChannels;
-use crate::config_findings::watch_access_policies;
+use crate::config_findings::watch_policies;
 use crate::connection_stats::ProxyStatsCollector;
 use crate::ingress_findings::watch_gateways;
 use crate::uplink::CatalogStreamState;
@@ -150,8 +150,6 @@ pub(super) async fn report_access_findings(
     summaries: ProxyStatsCollector,
     stop: CancellationToken,
 ) {
-    stop.run_until_cancelled(watch_access_policies(inputs, |findings| {
-        summaries.set_access_findings(findings)
-    }))
-    .await;
+    stop.run_until_cancelled(watch_policies(inputs, |findings| summaries.set_access_findings(findings)))
+        .await;
 }

@@ -1,5 +1,7 @@
 //! Lists the cluster's routes and policies, for `sealane routes` and `sealane policies`.
 
+mod egress;
+
 use crate::config_findings::AccessPolicyStates;
 use crate::ingress_findings::{self, route_findings, service_of};
 use sealane_agent_ingress::output::ParentConditions;
@@ -82,6 +84,7 @@ impl ListSources {
         );
         if wants_policies {
             let states = AccessPolicyStates::of(&mut self.access.clone());
+            let of_egress = self.access.egress_statuses();
             let index = self.access.index.read().unwrap_or_else(PoisonError::into_inner);
             for (key, conditions) in states.conditions {
                 let services = index.services_selected_by(&key);
@@ -100,6 +103,10 @@ impl ListSources {
                     .extend(policy.map(|policy| access_policy(cluster, &key, policy, &services, conditions)));
             }
             findings.extend(states.findings);
+            for (key, status) in of_egress {
+                objects.extend(egress::listed_policy(cluster, &index, &key, status.conditions, filter));
+                findings.extend(status.findings);
+            }
         }
         Some(self.answer(objects, findings))
     }
@@ -239,22 +246,6 @@ fn access_policy(
     }];
     description.extend(policy.mtls.map(|mode| format!("mTLS: {mode:?}")));
     description.extend(policy.access.as_deref().into_iter().flat_map(describe_access));
-    let condition = |draft: ConditionDraft| {
-        let status = draft.status == "True";
-        let ok = match draft.kind {
-            // Refusing callers is what a policy is for.
-            "CallersRefused" => true,
-            "Shadowed" => !status,
-            _ => status,
-        };
-        ObjectCondition {
-            kind: draft.kind.to_owned(),
-            status,
-            ok,
-            reason: draft.reason,
-            message: shorten(draft.message),
-        }
-    };
     ConfigObject {
         cluster: cluster.to_string(),
         kind: "AccessPolicy".to_owned(),
@@ -266,6 +257,23 @@ fn access_policy(
         description: bounded(description),
         conditions: conditions.into_iter().map(condition).collect(),
         findings: Vec::new(),
+    }
+}
+
+fn condition(draft: ConditionDraft) -> ObjectCondition {
+    let status = draft.status == "True";
+    let ok = match draft.kind {
+        // Refusing callers is what a policy is for.
+        "CallersRefused" => true,
+        "Shadowed" => !status,
+        _ => status,
+    };
+    ObjectCondition {
+        kind: draft.kind.to_owned(),
+        status,
+        ok,
+        reason: draft.reason,
+        message: shorten(draft.message),
     }
 }
 

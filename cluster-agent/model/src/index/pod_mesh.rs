@@ -2,7 +2,7 @@
 
 use super::{FieldError, FieldErrors, OPEN_PORTS, PodNodeState};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::labels::{INJECTED_MESH, MESH_LABEL, MeshMode, UnknownMeshMode};
+use sealane_core::labels::{INJECTED_MESH, INJECTED_UDP_REJECT, MESH_LABEL, MeshMode, UnknownMeshMode};
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub struct PodMeshSettings {
     pub requested: Result<Option<MeshMode>, UnknownMeshMode>,
     /// Whether the webhook injected the pod's sidecar for the mesh label.
     pub injected: bool,
+    /// Whether the injected capture rules reject UDP to the outside.
+    pub rejects_udp: bool,
     /// The ports that callers dial directly, sorted. Empty for a pod without a sidecar.
     pub excluded_inbound_ports: Box<[u16]>,
     /// What node mode needs to know.
@@ -28,6 +30,7 @@ impl Default for PodMeshSettings {
         PodMeshSettings {
             requested: Ok(None),
             injected: false,
+            rejects_udp: false,
             excluded_inbound_ports: Box::default(),
             node: Arc::default(),
         }
@@ -48,6 +51,7 @@ impl PodMeshSettings {
         PodMeshSettings {
             requested,
             injected: annotation(INJECTED_MESH) == Some("sidecar"),
+            rejects_udp: annotation(INJECTED_UDP_REJECT) == Some("true"),
             excluded_inbound_ports: excluded_ports(excluded, field_errors),
             node: Arc::new(node),
         }

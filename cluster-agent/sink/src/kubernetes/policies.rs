@@ -1,4 +1,4 @@
-//! Writes the status conditions of AccessPolicies, and [`events`] about denied callers.
+//! Writes the status conditions of AccessPolicies and EgressPolicies, and [`events`] about denied callers.
 //!
 //! The desired conditions are computed by pure code ([`conditions`]). Invariants: only the leader writes, at the resource version
 //! it read; a policy is read only if its conditions differ from the last written ones.
@@ -15,6 +15,7 @@ use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::authorizer_status::authorizer_ready;
 use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
+use sealane_agent_model::egress_status::{EgressPolicyStatus, ProxyEgressGaps, egress_statuses};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::token_keys::{KeySetStatuses, keys_ready};
@@ -36,7 +37,7 @@ const MIN_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 /// Policy conditions are also reconciled after this time without a change, to retry failed writes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The inputs for computing the status conditions of AccessPolicies.
+/// The inputs for computing the status conditions of AccessPolicies and EgressPolicies.
 #[derive(Debug, Clone)]
 pub struct PolicyStatusInputs {
     /// The index of the cluster's objects.
@@ -58,9 +59,29 @@ pub struct PolicyStatusInputs {
 }
 
 impl PolicyStatusInputs {
-    /// The current conditions of each policy. They need no API server, so a manifest cluster has them too.
+    /// The current conditions of each AccessPolicy. They need no API server, so a manifest cluster has them too.
     pub fn conditions(&mut self) -> BTreeMap<PolicyKey, Vec<ConditionDraft>> {
         self.wanted().into_iter().map(|(key, status)| (key, status.drafts)).collect()
+    }
+
+    /// The current status of each EgressPolicy; empty while the agent starts.
+    #[must_use]
+    pub fn egress_statuses(&self) -> BTreeMap<PolicyKey, EgressPolicyStatus> {
+        let Some(config) = self.config.borrow().clone() else { return BTreeMap::new() };
+        let gaps = ProxyEgressGaps::of(self.proxies.borrow().values().chain(self.others.borrow().iter()));
+        egress_statuses(&self.index.read().unwrap_or_else(PoisonError::into_inner), &gaps, &config)
+    }
+
+    fn wanted_of_all_kinds(&mut self) -> BTreeMap<(PolicyKind, PolicyKey), DesiredPolicyStatus> {
+        self.config.mark_unchanged();
+        let access = self.wanted().into_iter().map(|(key, status)| ((PolicyKind::Access, key), status));
+        let egress = self.egress_statuses().into_iter().map(|(key, it)| {
+            (
+                (PolicyKind::Egress, key),
+                DesiredPolicyStatus { generation: it.generation, drafts: it.conditions },
+            )
+        });
+        access.chain(egress).collect()
     }
 
     fn wanted(&mut self) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
@@ -86,9 +107,20 @@ impl PolicyStatusInputs {
     }
 }
 
-fn resource() -> ApiResource {
-    let kind = GroupVersionKind::gvk("sealane.dev", "v1alpha1", "AccessPolicy");
-    ApiResource::from_gvk_with_plural(&kind, "accesspolicies")
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PolicyKind {
+    Access,
+    Egress,
+}
+
+impl PolicyKind {
+    fn resource(self) -> ApiResource {
+        let (kind, plural) = match self {
+            PolicyKind::Access => ("AccessPolicy", "accesspolicies"),
+            PolicyKind::Egress => ("EgressPolicy", "egresspolicies"),
+        };
+        ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("sealane.dev", "v1alpha1", kind), plural)
+    }
 }
 
 /// Reconciles the conditions until stopped.
@@ -97,8 +129,7 @@ pub async fn run_policy_status_reconciler(
     mut inputs: PolicyStatusInputs,
     stop: CancellationToken,
 ) {
-    let writer = PolicyStatusWriter { client, resource: resource() };
-    let (mut written, mut last): (BTreeMap<PolicyKey, DesiredPolicyStatus>, _) = (BTreeMap::new(), None);
+    let (mut written, mut last): (BTreeMap<_, DesiredPolicyStatus>, _) = (BTreeMap::new(), None);
     let mut last_error = String::new();
     loop {
         let term = tokio::select! {
@@ -109,7 +140,7 @@ pub async fn run_policy_status_reconciler(
             // This is a new leader term, and another replica may have written conditions since the previous one.
             written.clear();
         }
-        let wanted = inputs.wanted();
+        let wanted = inputs.wanted_of_all_kinds();
         written.retain(|key, _| wanted.contains_key(key));
         for (key, wanted) in wanted {
             if written.get(&key) == Some(&wanted) {
@@ -118,13 +149,15 @@ pub async fn run_policy_status_reconciler(
             if stop.is_cancelled() || !inputs.leadership.may_write() {
                 break;
             }
-            let Err(error) = writer.write(&key, &wanted).await else {
+            let (kind, policy) = &key;
+            let writer = PolicyStatusWriter { client: client.clone(), resource: kind.resource() };
+            let Err(error) = writer.write(policy, &wanted).await else {
                 written.insert(key, wanted);
                 continue;
             };
             let error_text = error.to_string();
             if error_text != last_error {
-                tracing::warn!(policy = %key, error = error_text, "cannot write the conditions of an AccessPolicy");
+                tracing::warn!(kind = writer.resource.kind, %policy, error = error_text, "cannot write the conditions of a policy");
                 last_error = error_text;
             }
             if error.status().is_none() {
@@ -139,6 +172,7 @@ pub async fn run_policy_status_reconciler(
             () = stop.cancelled() => return,
             () = sleep(RESYNC_INTERVAL) => {}
             () = watch_ext::next_change(&mut inputs.catalog) => {}
+            () = watch_ext::next_change(&mut inputs.config) => {}
             () = watch_ext::next_change(&mut inputs.pod_changes) => {}
             () = watch_ext::next_change(&mut inputs.proxies) => {}
             () = watch_ext::next_change(&mut inputs.others) => {}

@@ -3,8 +3,8 @@
 //! Invariant: each agent replica reports on the proxies connected to it, whether or not it is the leader. So every denial is
 //! reported by one replica.
 
+use super::PolicyKind;
 use super::conditions::{self, DeniedCallers};
-use super::resource;
 use crate::kubernetes::api::{SinkRequestError, with_write_timeout};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
@@ -49,7 +49,7 @@ pub async fn run_policy_event_recorder(
     mut recorder: PolicyEventRecorder,
     stop: CancellationToken,
 ) {
-    let (resource, mut last_events) = (resource(), LastPolicyEvents::new());
+    let (resource, mut last_events) = (PolicyKind::Access.resource(), LastPolicyEvents::new());
     loop {
         let now = Instant::now();
         for (key, draft) in recorder.due(&mut last_events, now) {
