@@ -21,7 +21,9 @@ pub use list::ListSources;
 
 use crate::proxy_api::registry::ProxyRegistry;
 use explain_egress::EgressExplainer;
-use sealane_agent_model::index::{ClusterIndex, IngressSync};
+use sealane_agent_model::index::{
+    ClusterIndex, IndexedEgressPolicy, IndexedObjectKey, IngressSync, PolicyKey,
+};
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
 use sealane_api::agent_routes::{GatewayController, RouteAnswer, RouteQuery, RoutingDocument};
@@ -77,9 +79,15 @@ impl RouteQuerySources {
                         !rollout::is_starting(proxy.status.pod.as_deref(), &proxy.routes, is_ready)
                     });
                 }
-                let mut rollout =
-                    rollout::check(config, ingress.as_deref(), &proxies, &objects, revision.as_deref())?;
-                let keys = objects.iter().map(object_key).collect::<Result<Vec<_>, _>>()?;
+                let mut rollout = rollout::check(
+                    &self.index,
+                    config,
+                    ingress.as_deref(),
+                    &proxies,
+                    &objects,
+                    revision.as_deref(),
+                )?;
+                let keys = objects.iter().map(index_key).collect::<Result<Vec<_>, _>>()?;
                 let lacking = keys
                     .iter()
                     .zip(&rollout.objects)
@@ -148,6 +156,16 @@ fn encode(answer: &RouteAnswer) -> Result<Vec<u8>, String> {
     match encoded.len() {
         ..=MAX_ANSWER_BYTES => Ok(encoded),
         _ => Err("the response would be larger than 1 MiB: name fewer objects, or one port".to_owned()),
+    }
+}
+
+/// The key of a route, a TrafficPolicy or an EgressPolicy.
+fn index_key(document: &RoutingDocument) -> Result<IndexedObjectKey, String> {
+    match Namespace::parse(&document.namespace) {
+        Ok(namespace) if document.kind == IndexedEgressPolicy::KIND => {
+            Ok(IndexedObjectKey::EgressPolicy(PolicyKey { namespace, name: document.name.clone() }))
+        }
+        _ => object_key(document).map(IndexedObjectKey::Route),
     }
 }
 

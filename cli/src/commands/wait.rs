@@ -41,10 +41,10 @@ Exit codes: 0 in force; 3 an object, its CRD or its Gateway does not exist; 4 an
 #[derive(Debug, Clone, clap::Args)]
 #[command(group = clap::ArgGroup::new("subjects").args(["objects", "file", "revision"]).required(true).multiple(true))]
 pub struct WaitArgs {
-    /// Routes or TrafficPolicies. KIND is httproute, grpcroute, tcproute, tlsroute or trafficpolicy.
+    /// Routes or policies. KIND is httproute, grpcroute, tcproute, tlsroute, trafficpolicy or egresspolicy.
     #[arg(value_name = "KIND/NAMESPACE/NAME")]
     pub objects: Vec<String>,
-    /// Wait for the routes and TrafficPolicies of this file, with exactly its content; `-` reads standard input.
+    /// Wait for the routes, TrafficPolicies and EgressPolicies of this file, with exactly its content; `-` reads standard input.
     /// For several files, pipe them in, separated by `---`.
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,

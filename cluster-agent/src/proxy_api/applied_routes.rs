@@ -1,6 +1,7 @@
-//! Tracks which version of the route tables each proxy has acknowledged, for `sealane wait`.
+//! Tracks which version of the route tables and EgressPolicies each proxy has acknowledged, for `sealane wait`.
 
 use sealane_agent_model::ingress::IngressState;
+use sealane_agent_model::proxy_config::PodEgress;
 use sealane_agent_model::routing::RouteTables;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +19,9 @@ pub(crate) struct ProxyRoutes {
     /// For an ingress, the translation behind that configuration.
     pub(crate) applied_ingress: Option<Arc<IngressState>>,
     acknowledged: u64,
+    /// The last sent EgressPolicies, and the configuration version that had them.
+    egress: Option<PodEgress>,
+    egress_version: u64,
     /// The tables that the proxy has once it acknowledges a configuration version, oldest first.
     pending: VecDeque<SentRoutes>,
 }
@@ -30,6 +34,11 @@ struct SentRoutes {
 }
 
 impl ProxyRoutes {
+    /// The proxy's EgressPolicies; `None` until it has acknowledged the latest.
+    pub(crate) fn applied_egress(&self) -> Option<&PodEgress> {
+        self.egress.as_ref().filter(|_| self.egress_version <= self.acknowledged)
+    }
+
     fn promote(&mut self) {
         while self.pending.front().is_some_and(|sent| sent.version <= self.acknowledged)
             && let Some(sent) = self.pending.pop_front()
@@ -66,6 +75,15 @@ impl AppliedRoutes {
         }
         routes.pending.push_back(SentRoutes { version, tables: tables.clone(), ingress });
         routes.promote();
+    }
+
+    /// Records that the configuration `version` has these EgressPolicies.
+    pub(crate) fn sent_egress(&self, proxy: u64, version: u64, egress: Option<&PodEgress>) {
+        let mut all = self.lock();
+        let routes = all.entry(proxy).or_default();
+        if routes.egress.as_ref() != egress {
+            (routes.egress, routes.egress_version) = (egress.cloned(), version);
+        }
     }
 
     pub(crate) fn acknowledged(&self, proxy: u64, version: u64) {

@@ -444,7 +444,7 @@ impl ConfigService {
             } else {
                 drop(permit);
             }
-            self.record_routes(proxy, version, &now, translation);
+            self.record_routes(proxy, version, &now, translation, &pod_access);
             if origins_sync.is_behind() {
                 continue;
             }
@@ -517,7 +517,9 @@ impl ConfigService {
         version: u64,
         now: &SharedProxyConfig,
         ingress: Option<Arc<IngressState>>,
+        pod_access: &SentPodAccess,
     ) {
+        self.proxies.routes().sent_egress(proxy.id, version, pod_access.egress());
         if !proxy.subscriber.as_ref().is_some_and(Subscriber::is_behind) {
             let supports_routes = hello::has_feature(&proxy.hello, hello::FEATURE_ROUTES);
             self.proxies.routes().sent(proxy.id, supports_routes, version, &now.routes, ingress);

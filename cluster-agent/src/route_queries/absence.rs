@@ -1,10 +1,10 @@
 //! Finds out whether the objects of a query that the agent lacks do not exist, or have only not arrived yet.
 
 use futures::stream::{self, StreamExt};
+use sealane_agent_model::index::IndexedObjectKey;
 use sealane_agent_source::kubernetes::{RouteLookup, look_up_route};
 use sealane_api::routes::ObjectAbsence;
 use sealane_core::time::Millis;
-use sealane_route::object::ObjectKey;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -35,13 +35,17 @@ impl ObjectSource {
     }
 
     /// Which of the objects that the agent lacks do not exist. An object whose lookup fails or times out may exist.
-    pub(super) async fn absences(&self, lacking: Vec<ObjectKey>) -> BTreeMap<ObjectKey, ObjectAbsence> {
-        let absence = |key: ObjectKey| async move { self.absence(&key).await.map(|absence| (key, absence)) };
+    pub(super) async fn absences(
+        &self,
+        lacking: Vec<IndexedObjectKey>,
+    ) -> BTreeMap<IndexedObjectKey, ObjectAbsence> {
+        let absence =
+            |key: IndexedObjectKey| async move { self.absence(&key).await.map(|absence| (key, absence)) };
         let lookups = stream::iter(lacking).map(absence).buffer_unordered(MAX_CONCURRENT_LOOKUPS);
         lookups.take_until(tokio::time::sleep(LOOKUP_TIMEOUT)).filter_map(std::future::ready).collect().await
     }
 
-    async fn absence(&self, key: &ObjectKey) -> Option<ObjectAbsence> {
+    async fn absence(&self, key: &IndexedObjectKey) -> Option<ObjectAbsence> {
         let ObjectSource::ApiServer(client) = self else { return Some(ObjectAbsence::NotInManifests) };
         match look_up_route(client, key).await? {
             RouteLookup::Found => None,

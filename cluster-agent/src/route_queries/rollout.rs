@@ -1,11 +1,14 @@
 //! Reports which version of an object this agent replica has, and which of its proxies have another.
 
-use super::{object_key, parse, why_not_applied, why_unresolved};
+mod egress;
+
+use super::{index_key, object_key, parse, why_not_applied, why_unresolved};
 use crate::ingress_findings::parent_key;
 use crate::proxy_api::applied_routes::ProxyRoutes;
 use crate::proxy_api::registry::ProxyWithRoutes;
 use sealane_agent_ingress::inputs::IngressKind;
 use sealane_agent_ingress::output::RouteStatus;
+use sealane_agent_model::index::{ClusterIndex, IndexedObjectKey};
 use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{
@@ -23,7 +26,7 @@ use sealane_route::compile::{ParentStatus, RouteCondition};
 use sealane_route::object::{GatewayParentRef, ObjectKey, ParentRef, RoutingObject, TargetKind};
 use sealane_trust::sha256;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// The reasons of conditions that another object can clear, which may arrive a moment later. They do not end a wait.
 const TRANSIENT_REASONS: [&str; 7] = [
@@ -81,14 +84,16 @@ pub(super) fn is_starting(
     routes: &ProxyRoutes,
     is_ready: impl Fn(&PodKey) -> bool,
 ) -> bool {
-    let key = || {
-        let (namespace, name) = pod?.split_once('/')?;
-        Some(PodKey { namespace: namespace.parse().ok()?, name: name.into() })
-    };
-    routes.applied.is_none() && key().is_some_and(|pod| !is_ready(&pod))
+    routes.applied.is_none() && pod.and_then(pod_key).is_some_and(|pod| !is_ready(&pod))
+}
+
+fn pod_key(text: &str) -> Option<PodKey> {
+    let (namespace, name) = text.split_once('/')?;
+    Some(PodKey { namespace: namespace.parse().ok()?, name: name.into() })
 }
 
 pub(super) fn check(
+    index: &RwLock<ClusterIndex>,
     config: &SharedProxyConfig,
     ingress: Option<&IngressState>,
     proxies: &[ProxyWithRoutes],
@@ -102,14 +107,18 @@ pub(super) fn check(
             (applied < wanted).then(|| format!("it has applied revision {applied}"))
         })
     });
+    let check_document = |document: &RoutingDocument| match index_key(document)? {
+        IndexedObjectKey::EgressPolicy(key) => {
+            let index = index.read().unwrap_or_else(PoisonError::into_inner);
+            Ok(egress::check(&index, proxies, &key, document.spec.as_ref()))
+        }
+        _ => check_object(config, ingress, proxies, document),
+    };
     Ok(ReplicaRollout {
         revision: config.revision.to_string(),
         proxies: u32::try_from(proxies.len()).unwrap_or(u32::MAX),
         behind_revision: behind_revision.unwrap_or_default(),
-        objects: documents
-            .iter()
-            .map(|d| check_object(config, ingress, proxies, d))
-            .collect::<Result<_, _>>()?,
+        objects: documents.iter().map(check_document).collect::<Result<_, _>>()?,
     })
 }
 

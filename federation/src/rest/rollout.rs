@@ -2,7 +2,7 @@
 
 mod verdict;
 
-use super::routes::{ask_agents, concerns_mesh, document, importers, json_body, limited};
+use super::routes::{ask_agents, concerns_mesh, document, document_of_kind, importers, json_body, limited};
 use super::what_if::parse_documents;
 use super::{ApiErrorResponse, ApiJson, ReadContext};
 use crate::context::ServerContext;
@@ -24,10 +24,10 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use verdict::{ClusterReport, RolloutFacts};
 
-const NOTHING_TO_CHECK: &str =
-    "the file has no route for a Service, a ServiceImport or a Gateway of Sealane, and no TrafficPolicy";
+const NOTHING_TO_CHECK: &str = "the file has no route for a Service, a ServiceImport or a Gateway of Sealane, and no TrafficPolicy or EgressPolicy";
+const EGRESS_POLICY_KIND: &str = "EgressPolicy";
 
-/// Checks whether routes, TrafficPolicies or a revision are in force. It asks the agents, and changes nothing.
+/// Checks whether routes, TrafficPolicies, EgressPolicies or a revision are in force. It asks the agents, and changes nothing.
 #[utoipa::path(post, path = "/api/v1/rollout", tag = "status", request_body = RolloutRequest,
     params(super::openapi::ConsistentParam),
     responses((status = 200, body = Rollout), (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
@@ -170,7 +170,11 @@ fn documents(request: &RolloutRequest) -> Result<Vec<RoutingDocument>, String> {
             Value::Array(items) => items.as_slice(),
             _ => std::slice::from_ref(object),
         });
-        let found = items.filter_map(|object| document(object).transpose()).collect::<Result<Vec<_>, _>>()?;
+        let read = |object: &Value| match object["kind"].as_str() {
+            Some(EGRESS_POLICY_KIND) => document_of_kind(object, "sealane.dev/", EGRESS_POLICY_KIND),
+            _ => document(object),
+        };
+        let found = items.filter_map(|object| read(object).transpose()).collect::<Result<Vec<_>, _>>()?;
         if found.is_empty() {
             return Err(NOTHING_TO_CHECK.to_owned());
         }
@@ -184,14 +188,16 @@ fn documents(request: &RolloutRequest) -> Result<Vec<RoutingDocument>, String> {
 
 /// Parses `KIND/NAMESPACE/NAME`. The kind may be in any case.
 fn named(text: &str) -> Result<RoutingDocument, String> {
+    let kinds =
+        Vec::from_iter(ObjectKind::ALL.into_iter().map(ObjectKind::as_str).chain([EGRESS_POLICY_KIND]));
     let invalid = || {
-        let kinds = ObjectKind::ALL.map(|kind| kind.as_str().to_lowercase()).join(", ");
+        let kinds = kinds.join(", ").to_lowercase();
         format!("{text:?} is not KIND/NAMESPACE/NAME, where KIND is one of {kinds}")
     };
     let [kind, namespace, name] = text.split('/').collect::<Vec<_>>()[..] else { return Err(invalid()) };
-    let kind = ObjectKind::ALL.into_iter().find(|known| known.as_str().eq_ignore_ascii_case(kind));
+    let kind = kinds.iter().copied().find(|known| known.eq_ignore_ascii_case(kind));
     Ok(RoutingDocument {
-        kind: kind.filter(|_| !name.is_empty()).ok_or_else(invalid)?.as_str().to_owned(),
+        kind: kind.filter(|_| !name.is_empty()).ok_or_else(invalid)?.to_owned(),
         namespace: Namespace::parse(namespace).map_err(|error| error.to_string())?.to_string(),
         name: name.to_owned(),
         scope: None,

@@ -38,10 +38,19 @@ pub(super) fn json_body<T: DeserializeOwned>(
 pub(super) fn document(object: &Value) -> Result<Option<RoutingDocument>, String> {
     let Some(kind) = object["kind"].as_str().and_then(ObjectKind::parse) else { return Ok(None) };
     let group = if kind == ObjectKind::TrafficPolicy { "sealane.dev/" } else { "gateway.networking.k8s.io/" };
+    document_of_kind(object, group, kind.as_str())
+}
+
+/// Reads an object of this kind; `None` if its `apiVersion` does not start with `group`.
+pub(super) fn document_of_kind(
+    object: &Value,
+    group: &str,
+    kind: &str,
+) -> Result<Option<RoutingDocument>, String> {
     if object["apiVersion"].as_str().is_some_and(|version| !version.starts_with(group)) {
         return Ok(None);
     }
-    let (kind, metadata) = (kind.as_str(), &object["metadata"]);
+    let metadata = &object["metadata"];
     let name = metadata["name"].as_str().ok_or_else(|| format!("a {kind} has no metadata.name"))?;
     let namespace = Namespace::parse(metadata["namespace"].as_str().unwrap_or("default"));
     Ok(Some(RoutingDocument {

@@ -1,10 +1,10 @@
-//! Asks the API server whether a route or a TrafficPolicy exists. The watch cannot tell, because it may lag.
+//! Asks the API server whether a route, a TrafficPolicy or an EgressPolicy exists. The watch cannot tell, because it may lag.
 
 use super::kind::{Collection, WatchedKind};
 use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
-use sealane_route::object::ObjectKey;
+use sealane_agent_model::index::IndexedObjectKey;
 use serde_json::Value;
 
 /// What the API server says about an object.
@@ -19,10 +19,15 @@ pub enum RouteLookup {
 }
 
 /// Looks an object up with a consistent read; `None` if that fails. The caller sets the timeout.
-pub async fn look_up_route(client: &Client, key: &ObjectKey) -> Option<RouteLookup> {
+pub async fn look_up_route(client: &Client, key: &IndexedObjectKey) -> Option<RouteLookup> {
+    let (kind, namespace, name) = match key {
+        IndexedObjectKey::Route(key) => (WatchedKind::Route(key.kind), &key.namespace, &key.name),
+        IndexedObjectKey::EgressPolicy(key) => (WatchedKind::EgressPolicy, &key.namespace, &key.name),
+        _ => return None,
+    };
     // Unlike a GET of the object, a list responds with 404 only if the kind is missing.
-    let by_name = ListParams::default().fields(&format!("metadata.name={}", key.name));
-    let routes = Collection { kind: WatchedKind::Route(key.kind), namespace: Some(key.namespace.clone()) };
+    let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
+    let routes = Collection { kind, namespace: Some(namespace.clone()) };
     for collection in routes.paths().into_iter().map(Request::new) {
         let response = client.send(collection.list_metadata(&by_name).ok()?.map(Into::into)).await.ok()?;
         match response.status().as_u16() {
@@ -47,14 +52,15 @@ mod tests {
     use super::*;
     use kube::client::Body;
     use sealane_route::kind::ObjectKind;
+    use sealane_route::object::ObjectKey;
 
     #[tokio::test]
     async fn only_a_definite_response_says_that_a_route_is_missing() {
-        let key = ObjectKey {
+        let key = IndexedObjectKey::Route(ObjectKey {
             kind: ObjectKind::TcpRoute,
             namespace: "shop".parse().unwrap(),
             name: "db".to_owned(),
-        };
+        });
         for (status, body, expected) in [
             (200, r#"{"items": [{}]}"#, Some(RouteLookup::Found)),
             (200, r#"{"items": []}"#, Some(RouteLookup::NotFound)),
