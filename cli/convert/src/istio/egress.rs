@@ -60,13 +60,21 @@ impl<'a> Registry<'a> {
             .flat_map(|it| list(&it.value["defaultServiceExportTo"]))
             .filter_map(Value::as_str)
             .collect();
-        let objects = inventory.all(NETWORKING, "ServiceEntry").into_iter();
+        let objects = inventory.all(NETWORKING, "ServiceEntry");
         let entries: Vec<_> =
-            objects.filter_map(|it| ServiceEntry::read(it, &default_export, severity)).collect();
+            objects.iter().filter_map(|it| ServiceEntry::read(it, &default_export, severity)).collect();
         let source = strict
             .map(|config| config.object.root())
             .or_else(|| Some(entries.first()?.object.root()))
             .or_else(|| Some(sidecars.first()?.spec.clone()))?;
+        // The mesh's settings are often in the input only for their authorizers. A policy without the entries would cause an outage.
+        if is_restricted && objects.is_empty() {
+            source.warn(
+                "REGISTRY_ONLY gives no EgressPolicy, because the input has no ServiceEntry: add those of all namespaces. If there \
+                 are none, write a policy with `rules: []`",
+            );
+            return None;
+        }
         if entries.iter().flat_map(|it| it.destinations(&HostPattern::ANY)).nth(MAX_DESTINATIONS).is_some() {
             report_too_many_destinations(&source);
             return None;

@@ -90,9 +90,20 @@ fn each_pod_gets_the_hosts_of_only_one_sidecar() {
          mode: Enforce, rules: [{hosts: [pay.example], ports: [443]}]}",
         "shop: {podSelector: {matchLabels: {app: cart}}, mode: Enforce, rules: [{hosts: [bank.example], ports: [443]}]}",
     ]);
-    converted(&["Sidecar default {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}"])
-        .assert_egress(&["shop: {mode: Enforce, rules: []}"]);
-    converted(&[STRICT, "Sidecar default {outboundTrafficPolicy: {mode: ALLOW_ANY}}"]).assert_egress(&[]);
+}
+
+#[test]
+fn a_sidecar_overrides_the_mode_of_the_mesh() {
+    let pay = entry("shop/pay", "");
+    converted(&[&pay, "Sidecar default {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}"])
+        .assert_egress(&["shop: {mode: Enforce, rules: [{hosts: [pay.example], ports: [443]}]}"]);
+    converted(&[STRICT, &pay, "Sidecar default {outboundTrafficPolicy: {mode: ALLOW_ANY}}"])
+        .assert_egress(&["shop: {mode: Audit, rules: [{hosts: [pay.example], ports: [443]}]}"]);
+}
+
+#[test]
+fn an_input_without_service_entries_blocks_nothing() {
+    converted(&[STRICT]).assert_egress(&[]).assert_findings(&[""]).assert_widenings(&[]);
 }
 
 #[test]
