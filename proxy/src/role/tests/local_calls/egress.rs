@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::outbound::egress::decision::{EgressCall, OutsideRoute};
+use crate::outbound::test_call::{TestHost, connect_outside};
 use crate::telemetry::connection_stats::StatsReporter;
 use crate::tls::client_hello::tests::real as client_hello;
 use sealane_route::egress::HostName;
@@ -79,6 +80,25 @@ async fn a_server_name_reaches_only_its_own_address_and_only_while_it_is_allowed
     assert_receives(&mut client, b"open").await;
     outside.set_rules(Enforce, Vec::new()).await;
     assert_eq!(read_all(client).await, Err(ErrorKind::ConnectionReset));
+}
+
+#[tokio::test]
+async fn a_test_connection_obeys_the_policy_and_dials_no_local_address() {
+    let outside = Outside::start().await;
+    let last_step = async || {
+        let host = TestHost::Name(HostName::parse("api.example").unwrap());
+        let step =
+            connect_outside(&outside.mesh.caller.context, host, outside.port).await.hops.pop().unwrap();
+        format!("{}: {}", step.name, step.failed)
+    };
+    let local =
+        format!("connection: not tested, because {HOST_IP} is a loopback, link-local or cluster address");
+    assert_eq!(last_step().await, local);
+    outside.set_rules(Enforce, Vec::new()).await;
+    assert_eq!(
+        last_step().await,
+        format!("policy: api.example:{} is not allowed by EgressPolicy shop/web", outside.port)
+    );
 }
 
 #[tokio::test]
