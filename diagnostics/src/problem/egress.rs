@@ -62,6 +62,8 @@ fn denials(cluster: &ClusterName, outside: &OutsideTraffic) -> Vec<Problem> {
 
 impl DeniedConnections<'_> {
     fn problem(&self, cluster: &ClusterName, verdict: EgressVerdict, policy: &str) -> Problem {
+        // A proxy names no policy if it refuses a client that sent no name.
+        let policy = if policy.is_empty() { "an EgressPolicy" } else { policy };
         let workloads = list(self.workloads.iter().map(|workload| quote_untrusted(workload)));
         let hosts =
             list(BTreeSet::from_iter(self.destinations.iter().map(|to| quote_untrusted(&to.to_string()))));
