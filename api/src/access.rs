@@ -1,4 +1,4 @@
-//! What AccessPolicies do to a caller: the results of `explain` and `what-if`.
+//! What AccessPolicies do to a caller: the results of `explain`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

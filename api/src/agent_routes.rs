@@ -6,12 +6,13 @@ use crate::access::{AccessReport, CheckedCaller};
 use crate::config_objects::{ClusterObjects, ConfigCategory, ConfigFilter, ReportedFinding};
 use crate::egress::{EgressReport, EgressRequest};
 use crate::ingress::{ClusterGateways, UrlRequest};
+use crate::observed_calls::{CallFilter, CallVerdicts, ClusterCalls, WorkloadCalls};
 use crate::routes::{
     BackendTarget, ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares,
     SharesChange,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A query. It changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,9 +67,18 @@ pub enum RouteQuery {
     Access {
         /// The services and their callers.
         queries: Vec<AccessQuery>,
-        /// AccessPolicies that are added to the cluster, as Kubernetes objects.
+    },
+    /// Which calls has the agent replica observed?
+    ObservedCalls(CallFilter),
+    /// Which of these calls would the cluster's policies refuse?
+    CheckCalls {
+        /// Workloads of the cluster, with their calls.
+        workloads: Vec<WorkloadCalls>,
+        /// AccessPolicies and EgressPolicies that are added to the cluster and enforced, as Kubernetes objects.
         assumed: Vec<serde_json::Value>,
     },
+    /// Which exports have an enforced AccessPolicy?
+    RestrictedExports,
     /// How would these outages change the traffic of the imports that have routes or a TrafficPolicy?
     Outage {
         /// One entry for each affected cluster.
@@ -111,6 +121,12 @@ pub enum RouteAnswer {
     },
     /// The verdicts.
     Access(AccessReport),
+    /// The calls of the replica's proxies.
+    ObservedCalls(ClusterCalls),
+    /// The calls that are not allowed.
+    CheckCalls(CallVerdicts),
+    /// The services, as `NAMESPACE/NAME`.
+    RestrictedExports(BTreeSet<String>),
     /// Every import that has routes or a TrafficPolicy, and every Gateway.
     Outage(Vec<ImportOutage>),
     /// The pod of each endpoint that has one.

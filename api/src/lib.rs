@@ -12,6 +12,7 @@ mod foreign;
 mod history;
 pub mod ingress;
 mod observations;
+pub mod observed_calls;
 mod problems;
 pub mod requests;
 pub mod routes;

@@ -22,9 +22,12 @@ pub struct WhatIf {
     /// Invalid routes, backends without ready endpoints, and moves of the right to send routes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// What the simulated AccessPolicies would do to the present callers of the pods that they change.
+    /// The callers and outside destinations that the simulated policies would refuse if they were enforced, now or after a failover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub access: Vec<crate::access::AccessCheck>,
+    pub refusals: Vec<crate::observed_calls::RefusedCall>,
+    /// Which connections were checked; absent if no AccessPolicy or EgressPolicy was simulated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<crate::observed_calls::CallCoverage>,
 }
 
 /// How the simulated changes would reroute one cluster's callers of a service.
@@ -62,7 +65,7 @@ pub struct SupposedCluster {
     pub endpoints_not_ready: BTreeMap<String, Vec<String>>,
     /// The services that are assumed to be no longer exported.
     pub not_exported: Vec<String>,
-    /// Services, ServiceExports, routes, TrafficPolicies and AccessPolicies to add or replace, as Kubernetes objects.
+    /// Services, ServiceExports, routes and policies to add or replace, as Kubernetes objects.
     #[schema(value_type = Vec<Object>)]
     pub objects: Vec<serde_json::Value>,
 }

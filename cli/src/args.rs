@@ -5,6 +5,7 @@ mod help;
 mod unused_globals;
 
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
+use crate::commands::access::{self, AccessCommand};
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::config_objects::{self, ConfigListArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
@@ -222,10 +223,13 @@ pub enum Command {
     /// Show what changed in the federation, when, and by whom.
     #[command(after_help = examples::HISTORY)]
     History(HistoryArgs),
-    /// Simulate how calls would be routed if clusters were down, or if routes, exports, gateways or endpoints changed.
+    /// Simulate how calls would be routed if clusters were down, or if routes, policies, exports, gateways or endpoints changed.
     /// Changes nothing.
     #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
+    /// Write AccessPolicies and EgressPolicies from observed connections.
+    #[command(subcommand, after_help = access::HELP)]
+    Access(AccessCommand),
     /// Wait until a route, a TrafficPolicy or a revision is in force in every cluster and proxy.
     #[command(after_help = wait::HELP)]
     Wait(WaitArgs),
@@ -386,6 +390,7 @@ impl Command {
                 | Command::Explain { .. }
                 | Command::History(_)
                 | Command::WhatIf(_)
+                | Command::Access(_)
                 | Command::Wait(_)
                 | Command::Stat(_)
                 | Command::Routes(_)

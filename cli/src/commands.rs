@@ -1,5 +1,6 @@
 //! The operator commands, one per module.
 
+pub mod access;
 pub mod check;
 pub mod clusters;
 pub mod config_objects;

@@ -4,6 +4,7 @@ mod proxy;
 mod remote;
 
 use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
+use crate::commands::access::{self, AccessCommand};
 use crate::commands::mesh::{self, MeshCommand};
 use crate::commands::users::{self, AdminCommand, ReaderCommand};
 use crate::commands::{clusters, explain, history, services, status, what_if};
@@ -105,7 +106,6 @@ fn runs_locally(command: &Command) -> bool {
         | Command::Reader(ReaderCommand::Create(_))
         | Command::Upgrade(_)
         | Command::Ui(_) => true,
-        Command::WhatIf(what_if_args) => what_if_args.file.is_some(),
         _ => false,
     }
 }
@@ -148,9 +148,6 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
                 return install::add_cluster(servers, args, global.output).await;
             }
             Command::Upgrade(args) => return commands::upgrade::run(servers, *args, global.output).await,
-            Command::WhatIf(what_if_args) => {
-                return commands::what_if::relay(&hub, what_if_args, global.output).await;
-            }
             Command::Reader(ReaderCommand::Create(args)) => {
                 return users::create::run(servers, UserRole::Reader, args, global.output).await;
             }
@@ -242,6 +239,7 @@ async fn once(client: StatusClient, command: &Command, format: OutputFormat) -> 
         Command::Policies(args) => {
             commands::config_objects::run(&client, ConfigCategory::Policies, args, format).await
         }
+        Command::Access(AccessCommand::Suggest(args)) => access::suggest(&client, args, format).await,
         Command::Stat(args) => commands::stat::run(&client, args, format).await,
         Command::Tap(args) => commands::tap::run(&client, args, format).await,
         Command::Wait(args) => commands::wait::run(&client, args, format).await,

@@ -10,6 +10,7 @@ mod explain_egress;
 mod explain_url;
 mod gateway_shares;
 mod list;
+mod observed;
 mod outage;
 mod pod_names;
 mod rollout;
@@ -24,9 +25,12 @@ use explain_egress::EgressExplainer;
 use sealane_agent_model::index::{
     ClusterIndex, IndexedEgressPolicy, IndexedObjectKey, IngressSync, PolicyKey,
 };
+use sealane_agent_model::observed_calls::ObservedCalls;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
-use sealane_api::agent_routes::{GatewayController, RouteAnswer, RouteQuery, RoutingDocument};
+use sealane_api::agent_routes::{
+    GatewayController, ReplicaRollout, RouteAnswer, RouteQuery, RoutingDocument,
+};
 use sealane_core::name::{ClusterName, Namespace, PodKey};
 use sealane_core::time::Millis;
 use sealane_route::kind::ObjectKind;
@@ -57,7 +61,12 @@ pub struct RouteQuerySources {
 impl RouteQuerySources {
     /// Answers an encoded [`RouteQuery`] with an encoded [`RouteAnswer`], or with the reason for a refusal. Call it on a
     /// blocking thread of the runtime.
-    pub(crate) fn answer(&self, query: &[u8], proxies: &ProxyRegistry) -> Result<Vec<u8>, String> {
+    pub(crate) fn answer(
+        &self,
+        query: &[u8],
+        proxies: &ProxyRegistry,
+        calls: &ObservedCalls,
+    ) -> Result<Vec<u8>, String> {
         let query: RouteQuery = serde_json::from_slice(query)
             .map_err(|error| format!("the agent does not support this query ({error}): upgrade it"))?;
         let config = self.common.borrow().clone().ok_or("the agent has not read its cluster yet")?;
@@ -71,36 +80,7 @@ impl RouteQuerySources {
                     .ok_or("the agent has not read its cluster yet")?,
             ),
             RouteQuery::Rollout { objects, revision } => {
-                let mut proxies = proxies.with_routes();
-                // Pods in manifests rarely state their readiness.
-                if matches!(self.source, ObjectSource::ApiServer(_)) {
-                    let is_ready = |pod: &PodKey| index().pods.get(pod).is_some_and(|pod| pod.ready);
-                    proxies.retain(|proxy| {
-                        !rollout::is_starting(proxy.status.pod.as_deref(), &proxy.routes, is_ready)
-                    });
-                }
-                let mut rollout = rollout::check(
-                    &self.index,
-                    config,
-                    ingress.as_deref(),
-                    &proxies,
-                    &objects,
-                    revision.as_deref(),
-                )?;
-                let keys = objects.iter().map(index_key).collect::<Result<Vec<_>, _>>()?;
-                let lacking = keys
-                    .iter()
-                    .zip(&rollout.objects)
-                    .filter(|(_, object)| object.own.is_none())
-                    .map(|(key, _)| key.clone())
-                    .collect();
-                let absences = tokio::runtime::Handle::current().block_on(self.source.absences(lacking));
-                let is_listing = ingress.is_none() && *index().ingress.sync() != IngressSync::Disabled;
-                for (object, key) in rollout.objects.iter_mut().zip(&keys) {
-                    object.absence = absences.get(key).copied();
-                    object.gateway = if is_listing { GatewayController::Unknown } else { object.gateway };
-                }
-                RouteAnswer::Rollout(rollout)
+                RouteAnswer::Rollout(self.rollout(config, proxies, &objects, revision.as_deref())?)
             }
             RouteQuery::Explain { service, request, ejections } => {
                 let index = index();
@@ -123,10 +103,23 @@ impl RouteQuerySources {
                 TrafficModel { ejections: &ejections, ..TrafficModel::new(self, config, &index()) },
                 &service,
             )?,
-            RouteQuery::Access { queries, assumed } => {
+            RouteQuery::ObservedCalls(filter) => {
+                let (statuses, index) = (proxies.subscribe().borrow().clone(), index());
+                let blind_spots = calls.blind_spots(&index, statuses.values());
+                let collector = observed::CallCollector::new(&index, &filter, on_kubernetes);
+                RouteAnswer::ObservedCalls(collector.collect(calls, &blind_spots, clock::now()))
+            }
+            RouteQuery::CheckCalls { workloads, assumed } => {
+                let policies = index().only_policies_with(Vec::new());
+                RouteAnswer::CheckCalls(observed::check(&policies, &workloads, assumed)?)
+            }
+            RouteQuery::RestrictedExports => {
+                RouteAnswer::RestrictedExports(observed::restricted_exports(&index()))
+            }
+            RouteQuery::Access { queries } => {
                 let index = index();
                 let model = TrafficModel::new(self, config, &index);
-                RouteAnswer::Access(access::check(model, on_kubernetes, &queries, assumed)?)
+                RouteAnswer::Access(access::check(model, on_kubernetes, &queries)?)
             }
             RouteQuery::Outage { outages } => RouteAnswer::Outage(outage::simulate(
                 TrafficModel::new(self, config, &index()),
@@ -148,6 +141,40 @@ impl RouteQuerySources {
             }
         };
         encode(&answer)
+    }
+
+    fn rollout(
+        &self,
+        config: &SharedProxyConfig,
+        proxies: &ProxyRegistry,
+        objects: &[RoutingDocument],
+        revision: Option<&str>,
+    ) -> Result<ReplicaRollout, String> {
+        let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let ingress = self.lists.ingress.borrow().clone();
+        let mut proxies = proxies.with_routes();
+        // Pods in manifests rarely state their readiness.
+        if matches!(self.source, ObjectSource::ApiServer(_)) {
+            let is_ready = |pod: &PodKey| index().pods.get(pod).is_some_and(|pod| pod.ready);
+            proxies
+                .retain(|proxy| !rollout::is_starting(proxy.status.pod.as_deref(), &proxy.routes, is_ready));
+        }
+        let mut rollout =
+            rollout::check(&self.index, config, ingress.as_deref(), &proxies, objects, revision)?;
+        let keys = objects.iter().map(index_key).collect::<Result<Vec<_>, _>>()?;
+        let lacking = keys
+            .iter()
+            .zip(&rollout.objects)
+            .filter(|(_, object)| object.own.is_none())
+            .map(|(key, _)| key.clone())
+            .collect();
+        let absences = tokio::runtime::Handle::current().block_on(self.source.absences(lacking));
+        let is_listing = ingress.is_none() && *index().ingress.sync() != IngressSync::Disabled;
+        for (object, key) in rollout.objects.iter_mut().zip(&keys) {
+            object.absence = absences.get(key).copied();
+            object.gateway = if is_listing { GatewayController::Unknown } else { object.gateway };
+        }
+        Ok(rollout)
     }
 }
 

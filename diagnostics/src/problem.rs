@@ -18,6 +18,7 @@ mod imports;
 mod manifests;
 mod networks;
 mod refused_clients;
+mod refused_failovers;
 mod requests;
 mod root_causes;
 mod servers;
@@ -34,6 +35,7 @@ pub use detect::find;
 pub use exports::misspelling;
 pub use networks::PodCidrOverlap;
 pub use refused_clients::{ClientRefusal, RefusalReason, RefusedClient};
+pub use refused_failovers::RefusedFailover;
 pub use requests::{TrafficHistory, error_rate_severity, is_ingress_workload};
 
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
@@ -285,6 +287,8 @@ codes! {
     FaultInjected = "fault-injected",
     /// The token keys or the authorizer of an AccessPolicy are unavailable.
     AccessCheckUnavailable = "access-check-unavailable",
+    /// An exporter would refuse callers that another exporter of the service admits.
+    FailoverRefused = "failover-refused",
     /// A route, a policy or one of their settings has no effect, or refers to nothing.
     ConfigIneffective = "config-ineffective",
     /// No proxy of a Gateway is connected to its agent.
@@ -383,6 +387,8 @@ pub struct DiagnosisInput<'a> {
     pub administrator: Option<(String, Millis)>,
     /// Certificate expiries that are not in the state.
     pub certificates: CertificateExpiries,
+    /// The result of the last comparison of the exporters' AccessPolicies.
+    pub refused_failovers: Vec<RefusedFailover>,
 }
 
 /// Certificate expiries that are not in the state. The caller supplies them, because core parses no certificates.

@@ -20,6 +20,7 @@ mod explain_url;
 mod foreign;
 mod history;
 mod introspection;
+pub(crate) mod observed;
 mod openapi;
 mod pagination;
 mod pod_names;
@@ -84,6 +85,7 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/rollout", post(rollout::rollout))
         .route("/routes", get(config_objects::routes))
         .route("/policies", get(config_objects::policies))
+        .route("/suggestions/{namespace}", get(observed::suggestions))
         .route("/history", get(history::history))
         .route("/what-if", get(what_if::down).post(what_if::suppose))
         .route("/traffic", get(traffic::traffic))
@@ -204,20 +206,24 @@ pub(crate) struct ReadContext {
     _permit: OwnedSemaphorePermit,
 }
 
+/// Runs slow work on a blocking thread.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiErrorResponse> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| {
+        tracing::error!(%error, "cannot build a response");
+        let message = "the server could not build the response: this is a bug in Sealane, please report it";
+        ApiErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message.to_owned())
+    })
+}
+
 impl ReadContext {
     /// Builds a slow response on a blocking thread, away from the threads that serve streams.
     pub(crate) async fn compute<T: Send + 'static>(
         self,
         answer: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<(T, Freshness), ApiErrorResponse> {
-        let computed = tokio::task::spawn_blocking(move || (answer(&self), self.freshness.clone())).await;
-        computed.map_err(|error| {
-            tracing::error!(%error, "cannot build a response");
-            let message =
-                "the server could not build the response: this is a bug in Sealane, please report it"
-                    .to_owned();
-            ApiErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message)
-        })
+        blocking(move || (answer(&self), self.freshness.clone())).await
     }
 
     /// Waits for a read permit, then snapshots the state. Read any request body first, or a slow sender would hold the

@@ -505,6 +505,17 @@ groups:
           description: >-
             TrafficPolicies fail or delay requests on purpose. `sealane status` names them, and the next step.
           runbook_url: docs/troubleshoot/problems.md#fault-injected
+      - alert: SealaneFailoverRefused
+        expr: >-
+          max(sealane_federation_problems{code="failover-refused"}) > 0
+        for: 1h
+        labels: {severity: warning, code: failover-refused}
+        annotations:
+          summary: >-
+            {{ $value }} exports would refuse a failover
+          description: >-
+            Their AccessPolicies refuse callers that another exporter admits. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#failover-refused
       - alert: SealaneAccessCheckUnavailable
         expr: >-
           max(sealane_federation_problems{code="access-check-unavailable"}) > 0

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 /// The list of exit codes in `--help`.
 pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 usage error; 3 not found; 4 refused by the federation; 5 no server \
      reachable; 6 the servers are busy; 7 the federation has problems (`sealane status` with --wait \
-     or --fail-on), or `sealane wait` timed out.";
+     or --fail-on), `sealane wait` timed out, or `sealane what-if` found refused connections.";
 
 /// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ pub enum CommandFailure {
     /// The servers are overloaded.
     #[error("the servers are busy, so try again later: {0}")]
     Busy(String),
-    /// The federation has problems, and `--wait` or `--fail-on` was given; or `sealane wait` timed out.
+    /// The federation has problems, and `--wait` or `--fail-on` was given; `sealane wait` timed out; or a previewed policy refuses.
     #[error("{0}")]
     Unhealthy(String),
 }

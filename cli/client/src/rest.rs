@@ -273,6 +273,18 @@ impl StatusClient {
         self.get(&format!("history?{query}")).await
     }
 
+    /// GET /api/v1/suggestions/NAMESPACE with this query.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or the cluster's agent does not.
+    pub async fn suggestions(
+        &self,
+        namespace: &str,
+        query: &str,
+    ) -> Result<sealane_api::observed_calls::Suggestion> {
+        self.request(&format!("suggestions/{namespace}?{query}"), None).await
+    }
+
     /// POST /api/v1/what-if with this query and these hypothetical changes; GET if there are no changes.
     ///
     /// # Errors

@@ -70,6 +70,7 @@ Examples:
   sealane what-if --cluster-down west,north
   sealane what-if -f shop.yaml --cluster east   as if east had these Services and ServiceExports
   sealane what-if -f route.yaml --cluster west   the shares of backends and clusters, before and after
+  sealane what-if -f access.yaml --cluster west   what these policies would refuse; exits with 7 if anything
   sealane what-if -f facts.yaml                 with other facts, as in the example below
 
 A scenario file has any of these fields for each cluster:
@@ -80,7 +81,7 @@ A scenario file has any of these fields for each cluster:
       gateways_not_ready: [192.0.2.7:15443]   # all: every gateway
       endpoints_not_ready: {shop/cart: [all]}
       not_exported: [shop/pay]
-      objects: []                             # Services, ServiceExports, routes, TrafficPolicies";
+      objects: []                             # Services, ServiceExports, routes, policies";
 
 /// The examples of `sealane cluster expire-leases`.
 pub(super) const EXPIRE_LEASES: &str = "\

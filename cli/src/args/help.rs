@@ -15,7 +15,7 @@ const SOURCE_BREAK: &str = "\0";
 const COMMAND_GROUPS: [(&str, &str); 7] = [
     ("Troubleshooting", "status problem explain check history diagnose ui"),
     ("Traffic", "stat tap services endpoints"),
-    ("Route and policy", "routes policies validate what-if wait convert"),
+    ("Route and policy", "routes policies access validate what-if wait convert"),
     ("Membership", "clusters cluster token mesh admin reader"),
     (
         "Installation and maintenance",

@@ -1,17 +1,21 @@
 //! `sealane what-if`: where callers would be routed, and which would lose a service, after hypothetical changes.
 
-use crate::k8s::hub::HubCluster;
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
+use sealane_api::access::AccessVerdict;
+use sealane_api::observed_calls::{CallCoverage, RefusedCall};
 use sealane_api::{CallersMoved, WhatIf};
+use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_core::text::encoding::decode_strict;
 use sealane_core::text::one_line;
+use sealane_core::time::{humanize_seconds, parse_duration};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The size limit of the `--file` input, which equals the servers' limit.
 const MAX_FILE_SIZE: u64 = 2 * 1024 * 1024;
@@ -23,19 +27,22 @@ pub struct WhatIfArgs {
     /// Assume that this cluster is down. For several clusters, separate them by commas or repeat the option.
     #[arg(long, value_name = "CLUSTER", value_delimiter = ',')]
     pub cluster_down: Vec<ClusterName>,
-    /// A YAML or JSON file with the assumed changes, or with Services, ServiceExports, routes, TrafficPolicies and
-    /// AccessPolicies; `-` reads standard input.
+    /// A YAML or JSON file with the assumed changes, or with Services, ServiceExports, routes, TrafficPolicies,
+    /// AccessPolicies and EgressPolicies; `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// The cluster that is assumed to have the objects of the file.
     #[arg(long, value_name = "CLUSTER", requires = "file")]
     pub cluster: Option<ClusterName>,
+    /// Check policies only against the connections that were seen in this time, such as `7d`. Agents keep them for 30 days.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "file")]
+    pub since: Option<Duration>,
 }
 
 /// Shows what would change.
 ///
 /// # Errors
-/// Fails if no server responds, the file is unreadable, or an assumed change is invalid.
+/// Fails if no server responds, the file is unreadable, an assumed change is invalid, or a policy would refuse a connection.
 pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
     let facts = args.file.as_deref().map(read).transpose()?;
     let mut query = Vec::new();
@@ -43,26 +50,16 @@ pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat)
         query.push(format!("cluster_down={}", names(&args.cluster_down)));
     }
     query.extend(args.cluster.as_ref().map(|cluster| format!("cluster={cluster}")));
+    query.extend(args.since.map(|since| format!("since={}s", since.as_secs())));
     let answer = client.what_if(&query.join("&"), facts).await?;
-    output::print(format, &answer, text)
-}
-
-/// Runs the command in a server's pod, and passes the file on standard input.
-///
-/// # Errors
-/// Fails if the file is unreadable, or the command in the pod fails.
-pub async fn relay(hub: &HubCluster, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
-    let facts = args.file.as_deref().map(read).transpose()?.unwrap_or_default();
-    let format = match format {
-        OutputFormat::Table => "table",
-        OutputFormat::Json => "json",
-    };
-    let mut command_args = vec![format!("--output={format}"), "what-if".to_owned(), "--file=-".to_owned()];
-    if !args.cluster_down.is_empty() {
-        command_args.push(format!("--cluster-down={}", names(&args.cluster_down)));
+    output::print(format, &answer, text)?;
+    if answer.refusals.iter().any(|refusal| refusal.verdict == AccessVerdict::Denied) {
+        return Err(CommandFailure::Unhealthy(
+            "these policies would refuse connections if they were enforced".to_owned(),
+        )
+        .into());
     }
-    command_args.extend(args.cluster.as_ref().map(|cluster| format!("--cluster={cluster}")));
-    output::line(&hub.sealane(&command_args, &facts).await?)
+    Ok(())
 }
 
 fn names(clusters: &[ClusterName]) -> String {
@@ -87,7 +84,7 @@ pub(super) fn read(path: &Path) -> Result<Bytes> {
 
 fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
-        true if !answer.shares.is_empty() || !answer.access.is_empty() => String::new(),
+        true if !answer.shares.is_empty() || answer.coverage.is_some() => String::new(),
         true if !answer.warnings.is_empty() => "no share changes".to_owned(),
         true => "nothing changes: all callers keep their current routes".to_owned(),
         false => output::table(
@@ -105,14 +102,41 @@ fn text(answer: &WhatIf) -> String {
     let warnings: Vec<String> =
         answer.warnings.iter().map(|text| one_line(format!("warning: {text}"))).collect();
     let parts = [text].into_iter().chain(answer.shares.iter().map(super::shares::change_text));
-    let access = (!answer.access.is_empty())
-        .then(|| format!("with these AccessPolicies\n{}", super::shares::access_table(&answer.access)));
+    let access = answer.coverage.as_ref().map(|coverage| refusals_text(&answer.refusals, coverage));
     parts
         .chain(access)
         .chain([warnings.join("\n")])
         .filter(|part| !part.is_empty())
         .collect::<Vec<_>>()
         .join("\n\n")
+}
+
+fn refusals_text(refusals: &[RefusedCall], coverage: &CallCoverage) -> String {
+    let result = match refusals {
+        [] => "if enforced, these policies would refuse no observed connection, now or after a failover"
+            .to_owned(),
+        _ => output::table(
+            ["caller", "destination", "last seen", "result", "why"],
+            refusals.iter().map(refusal_row),
+        ),
+    };
+    let windows =
+        coverage.since.iter().map(|(cluster, since)| format!("observed in {cluster} since {since}"));
+    let gaps = coverage.gaps.iter().map(|gap| format!("not seen {gap}"));
+    let incomplete = coverage.incomplete.then(|| "warning: this result is incomplete".to_owned());
+    format!("{result}\n\n{}", Vec::from_iter(windows.chain(gaps).chain(incomplete).map(one_line)).join("\n"))
+}
+
+fn refusal_row(refusal: &RefusedCall) -> [String; 5] {
+    // Proxies repeat their reports once a minute.
+    let last_seen = match refusal.last_seen_age_ms / 1_000 {
+        0..120 => "now".to_owned(),
+        seconds => format!("{} ago", humanize_seconds(seconds)),
+    };
+    let verdict = if refusal.verdict == AccessVerdict::Denied { "refused" } else { "may be refused" };
+    let result =
+        refusal.failover.as_ref().map_or(verdict.to_owned(), |failover| format!("{verdict} {failover}"));
+    [refusal.caller.clone(), refusal.destination.clone(), last_seen, result, refusal.reason.clone()]
 }
 
 fn row(moved: &CallersMoved) -> [String; 4] {
@@ -156,7 +180,8 @@ mod tests {
             left_out: 0,
             shares: Vec::new(),
             warnings: Vec::new(),
-            access: Vec::new(),
+            refusals: Vec::new(),
+            coverage: None,
         };
         let table = "SERVICE    CALLERS IN  CURRENT TARGET  NEW TARGET\n\
                      shop/cart  east        west            no endpoints\n\

@@ -52,8 +52,7 @@ impl HubCluster {
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }
-        // The pod reads the file of `sealane wait` from standard input.
-        let file = if let Command::Wait(args) = command { args.file.as_deref() } else { None };
+        let file = input_file(command);
         let open = |path: &Path| File::open(path).with_context(|| format!("cannot open {}", path.display()));
         let input = file.filter(|path| path.as_os_str() != "-").map(open).transpose()?;
         let exec_args = (KUBECTL_EXEC_ARGS.into_iter().chain(file.map(|_| "--stdin")))
@@ -80,6 +79,15 @@ impl HubCluster {
     }
 }
 
+/// The local file that the pod reads from standard input.
+fn input_file(command: &Command) -> Option<&Path> {
+    match command {
+        Command::Wait(args) => args.file.as_deref(),
+        Command::WhatIf(args) => args.file.as_deref(),
+        _ => None,
+    }
+}
+
 /// Whether a command prints until it is stopped.
 fn is_stream(command: &Command) -> bool {
     match command {
@@ -92,7 +100,7 @@ fn is_stream(command: &Command) -> bool {
 /// The command line for the pod: without the program's name, `--federation-context` and local files.
 fn pod_arguments(command: &Command, arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut args = without_option(arguments.skip(1).collect(), FEDERATION_CONTEXT_FLAG);
-    if matches!(command, Command::Wait(wait) if wait.file.is_some()) {
+    if input_file(command).is_some() {
         args = ["--file", "-f"].into_iter().fold(args, without_option);
         args.push("--file=-".into());
     }

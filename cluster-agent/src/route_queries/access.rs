@@ -2,8 +2,7 @@
 
 use super::error::TrafficQueryError;
 use super::shares::TrafficModel;
-use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
-use sealane_agent_model::index::{ClusterIndex, IndexedPolicy};
+use sealane_agent_model::index::ClusterIndex;
 use sealane_api::access::{AccessCheck, AccessReport, AccessVerdict};
 use sealane_api::agent_routes::AccessQuery;
 use sealane_core::identity::SpiffeId;
@@ -11,7 +10,6 @@ use sealane_core::name::ServiceKey;
 use sealane_route::access::{AccessRestriction, AccessTable, CallerIdentity, DenialCause, PolicyMode};
 use sealane_route::matches::{DescribedRequest, RouteRequest};
 use sealane_route::object::{Target, TargetKind};
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The pods behind a Service port that have the same policies and the same target port.
@@ -24,37 +22,16 @@ struct PodGroup {
 struct AccessChecker<'a> {
     model: TrafficModel<'a>,
     on_kubernetes: bool,
-    /// The simulated policies. With them, only the pods whose policies would change are checked.
-    assumed: Option<ClusterIndex>,
     report: AccessReport,
 }
 
-/// Checks each query against the cluster's policies, to which the `assumed` ones are added.
+/// Checks each query against the cluster's policies.
 pub(super) fn check(
     model: TrafficModel<'_>,
     on_kubernetes: bool,
     queries: &[AccessQuery],
-    assumed: Vec<Value>,
 ) -> Result<AccessReport, TrafficQueryError> {
-    let (mut report, mut policies) = (AccessReport::default(), Vec::new());
-    for object in assumed {
-        let (header_flaws, mut errors) =
-            (object.as_object().map(header_errors).unwrap_or_default(), Vec::new());
-        let (key, policy) = IndexedPolicy::reduce(
-            AccessPolicyObject { header_flaws, ..serde_json::from_value(object)? },
-            &mut errors,
-        )?;
-        report.notes.extend(errors.iter().map(|error| format!("AccessPolicy {key}: {error}")));
-        if errors.is_empty() && policy.mtls != model.index.policies.get(&key).and_then(|present| present.mtls)
-        {
-            report
-                .notes
-                .push(format!("AccessPolicy {key} would change mtls; plaintext callers were not checked"));
-        }
-        policies.push((key, policy));
-    }
-    let assumed = (!policies.is_empty()).then(|| model.index.only_policies_with(policies));
-    let mut checker = AccessChecker { model, on_kubernetes, assumed, report };
+    let mut checker = AccessChecker { model, on_kubernetes, report: AccessReport::default() };
     for query in queries {
         let own = Target { kind: TargetKind::Service, service: ServiceKey::parse(&query.target.service)? };
         let ports = model.ports(&own).into_iter().flatten().map(|port| port.port);
@@ -105,15 +82,15 @@ impl AccessChecker<'_> {
                 total_pods,
             }));
         }
-        if self.assumed.is_none() {
-            let unchecked = groups.iter().filter(|group| query.callers.is_empty() && !group.table.is_empty());
-            self.report.notes.extend(unchecked.map(|group| {
-                let names = policy_names(&group.table);
-                format!("AccessPolicy {names} applies to {service}, but no caller was seen: name one with --caller")
-            }));
-            self.report.notes.extend(invalid_policy_notes(self.model.index, &groups));
-            self.report.notes.extend(rate_limit_note(self.model, &called, port));
-        }
+        let unchecked = groups.iter().filter(|group| query.callers.is_empty() && !group.table.is_empty());
+        self.report.notes.extend(unchecked.map(|group| {
+            let names = policy_names(&group.table);
+            format!(
+                "AccessPolicy {names} applies to {service}, but no caller was seen: name one with --caller"
+            )
+        }));
+        self.report.notes.extend(invalid_policy_notes(self.model.index, &groups));
+        self.report.notes.extend(rate_limit_note(self.model, &called, port));
         Ok(())
     }
 
@@ -126,14 +103,10 @@ impl AccessChecker<'_> {
             let is_enforced = called.kind == TargetKind::Import
                 || endpoint.pod.is_some_and(|(key, pod)| index.is_meshed(key, pod, self.on_kubernetes));
             let (key, pod) = endpoint.pod.unzip();
-            let table_in = |policies: &ClusterIndex| match is_enforced {
-                true => policies.access_to(key.map_or(&called.service.namespace, |key| &key.namespace), pod),
+            let table = match is_enforced {
+                true => index.access_to(key.map_or(&called.service.namespace, |key| &key.namespace), pod),
                 false => AccessTable::default(),
             };
-            let table = table_in(self.assumed.as_ref().unwrap_or(index));
-            if self.assumed.is_some() && table == table_in(index) {
-                continue;
-            }
             match groups.iter_mut().find(|group| group.app_port == endpoint.app_port && group.table == table)
             {
                 Some(group) => group.pods += 1,

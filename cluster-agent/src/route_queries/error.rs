@@ -17,9 +17,9 @@ pub(super) enum TrafficQueryError {
     NotOutside(String),
     #[error("no meshed pod matches, and EgressPolicies restrict only meshed pods")]
     NoMeshedPod,
-    #[error("an AccessPolicy cannot be read: {0}")]
+    #[error("a policy cannot be read: {0}")]
     UnreadablePolicy(#[from] serde_json::Error),
-    #[error("an AccessPolicy is invalid: {0}")]
+    #[error("a policy is invalid: {0}")]
     UnnamedPolicy(#[from] sealane_agent_model::index::FieldError),
 }
 

@@ -10,7 +10,8 @@ use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
     applications, certificates, clusters, config, egress, exports, foreign, gateways, imports, manifests,
-    networks, refused_clients, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
+    networks, refused_clients, refused_failovers, root_causes, servers, sidecars, undeclared_http,
+    unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
@@ -45,6 +46,7 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     problems.extend(egress::find(&mut context));
     problems.extend(undeclared_http::find(&context));
     problems.extend(refused_clients::find(&context, &problems));
+    problems.extend(refused_failovers::find(&context, &problems));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));
     problems

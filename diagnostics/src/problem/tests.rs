@@ -92,6 +92,7 @@ impl DiagnosisFixture {
 
     fn input(&self) -> DiagnosisInput<'_> {
         DiagnosisInput {
+            refused_failovers: Vec::new(),
             state: &self.world.state,
             now: self.now,
             has_leader: self.has_leader,

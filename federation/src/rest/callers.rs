@@ -1,4 +1,4 @@
-//! What `explain` and `what-if` know about callers from their reports: who they are, and what they have ejected.
+//! What `explain` knows about callers from their reports: who they are, and what they have ejected.
 
 use super::ApiErrorResponse;
 use super::routes::AgentAnswer;
@@ -61,10 +61,7 @@ pub(super) fn access_queries<'a>(
         callers: callers.to_vec(),
     };
     let queries = targets.into_iter().map(|(cluster, targets)| {
-        (
-            cluster,
-            RouteQuery::Access { queries: targets.into_iter().map(query).collect(), assumed: Vec::new() },
-        )
+        (cluster, RouteQuery::Access { queries: targets.into_iter().map(query).collect() })
     });
     queries.collect()
 }

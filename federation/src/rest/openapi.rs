@@ -55,6 +55,7 @@ pub(super) struct ConsistentParam {
         trust::trust,
         events::events,
         history::history,
+        super::observed::suggestions,
         what_if::down,
         what_if::suppose,
         backup::backup,

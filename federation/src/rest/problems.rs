@@ -99,6 +99,7 @@ fn diagnose(serving: &ServerContext, collected: &CollectedObservations, has_lead
         servers: collected.servers.clone(),
         clusters: collected.clusters.clone(),
         administrator: None,
+        refused_failovers: serving.problem_cache.refused_failovers().clone(),
         certificates: expiry::certificate_expiries(&serving.pki, &state, &collected.servers),
     };
     let mut problems = find(&facts, &mut serving.problem_cache.traffic_history());
@@ -121,6 +122,7 @@ fn admin_certificate_problem(
         servers: BTreeMap::new(),
         clusters: BTreeMap::new(),
         administrator: Some(administrator),
+        refused_failovers: Vec::new(),
         certificates: CertificateExpiries::default(),
     };
     let mut problems = find(&facts, &mut TrafficHistory::default());

@@ -88,7 +88,6 @@ pub(super) fn limited(query: RouteQuery) -> Result<Arc<RouteQuery>, ApiErrorResp
         // A file may have any number of routes for other controllers.
         RouteQuery::Rollout { objects, .. } => objects.iter().filter(|object| concerns_mesh(object)).count(),
         RouteQuery::Simulate { objects, .. } => objects.len(),
-        RouteQuery::Access { assumed, .. } => assumed.len(),
         _ => 0,
     };
     if count > MAX_DOCUMENTS || serde_json::to_vec(&query).map_or(true, |bytes| bytes.len() > MAX_QUERY_BYTES)

@@ -35,6 +35,7 @@ fn the_document_names_every_route_and_type() {
             "/api/v1/services/{namespace}/{name}",
             "/api/v1/services/{namespace}/{name}/endpoints",
             "/api/v1/status",
+            "/api/v1/suggestions/{namespace}",
             "/api/v1/tap",
             "/api/v1/traffic",
             "/api/v1/trust",

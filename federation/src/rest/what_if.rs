@@ -1,6 +1,5 @@
 //! `/what-if`: simulates which callers would move or lose a service under given assumptions. It changes nothing.
 
-mod access;
 mod objects;
 mod outages;
 mod parse;
@@ -8,6 +7,7 @@ mod route_shares;
 
 pub(super) use parse::parse_documents;
 
+use super::observed::{WindowQuery, preview};
 use super::{ApiErrorResponse, ApiJson, ReadContext, count};
 use crate::context::ServerContext;
 use axum::body::Bytes;
@@ -65,9 +65,9 @@ pub(super) async fn down(
 }
 
 /// Simulates the assumptions in the body, given as YAML or JSON.
-#[utoipa::path(post, path = "/api/v1/what-if", params(ClusterDownQuery, ObjectClusterQuery, super::openapi::ConsistentParam),
+#[utoipa::path(post, path = "/api/v1/what-if", params(ClusterDownQuery, ObjectClusterQuery, WindowQuery, super::openapi::ConsistentParam),
     request_body(content = api::Supposition, content_type = "application/yaml",
-                 description = "The assumptions, or Services, ServiceExports, routes, TrafficPolicies and AccessPolicies of the cluster that the parameter names"),
+                 description = "The assumptions, or Services, ServiceExports, routes and policies of the cluster that the parameter names"),
     responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn suppose(
@@ -75,6 +75,7 @@ pub(super) async fn suppose(
     uri: Uri,
     Query(query): Query<ClusterDownQuery>,
     Query(target): Query<ObjectClusterQuery>,
+    Query(window): Query<WindowQuery>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<ApiJson<api::WhatIf>, ApiErrorResponse> {
     let body = body.map_err(|rejection| ApiErrorResponse::invalid(rejection.body_text()))?;
@@ -83,9 +84,10 @@ pub(super) async fn suppose(
     let cluster = cluster.map_err(|error| ApiErrorResponse::invalid(format!("cluster: {error}")))?;
     let mut request = parse::parse_body(&body, cluster.as_ref()).map_err(ApiErrorResponse::invalid)?;
     request.down.extend(parse_down_clusters(&query)?);
+    request.max_age_ms = window.max_age_ms()?;
     if request.is_empty() {
         return Err(ApiErrorResponse::invalid(
-            "nothing to simulate: the body names no cluster, Service, ServiceExport, route, TrafficPolicy or AccessPolicy",
+            "nothing to simulate: the body names no cluster, Service, ServiceExport, route, TrafficPolicy, AccessPolicy or EgressPolicy",
         ));
     }
     run_what_if(ReadContext::begin(&serving, &uri).await?, request).await
@@ -97,6 +99,8 @@ struct WhatIfRequest {
     down: BTreeSet<ClusterName>,
     facts: Vec<(ClusterName, WhatIfAssumption)>,
     objects: BTreeMap<ClusterName, WhatIfObjects>,
+    /// Policies are checked only against the calls of this time.
+    max_age_ms: Option<u64>,
 }
 
 impl WhatIfRequest {
@@ -155,12 +159,10 @@ async fn run_what_if(
             "routes and TrafficPolicies can be simulated for one cluster at a time",
         ));
     }
-    let mut policies = BTreeMap::new();
-    for (cluster, objects) in
-        request.objects.iter().filter(|(_, objects)| !objects.access_policies.is_empty())
-    {
+    let (mut policies, max_age_ms) = (BTreeMap::new(), request.max_age_ms);
+    for (cluster, objects) in request.objects.iter().filter(|(_, objects)| !objects.policies.is_empty()) {
         super::cluster::find_cluster(&reading, cluster.as_str())?;
-        policies.insert(cluster.clone(), objects.access_policies.clone());
+        policies.insert(cluster.clone(), objects.policies.clone());
     }
     let redefined = request.objects.values().flat_map(WhatIfObjects::redefined).collect();
     let (difference, freshness) = reading.compute(move |reading| request.compare(&reading.state)).await?;
@@ -177,7 +179,7 @@ async fn run_what_if(
     };
     let (routes, access, outages) = tokio::join!(
         routes,
-        access::simulate(&serving, &state, policies),
+        preview(&serving, policies, max_age_ms),
         outages::simulate(&serving, &state, outages)
     );
     let (routes, access) = (routes?, access?);
@@ -186,8 +188,9 @@ async fn run_what_if(
         changes: shifts.iter().map(to_api_shift).collect(),
         left_out: count(skipped),
         shares: routes.changes,
-        warnings: [warnings, routes.warnings, access.notes].concat(),
-        access: access.checks,
+        warnings: [warnings, routes.warnings, access.warnings].concat(),
+        refusals: access.refusals,
+        coverage: access.coverage,
     };
     outages.apply(&mut result, &redefined);
     Ok(ApiJson(result))

@@ -4,7 +4,7 @@ mod first_seen;
 
 use super::CollectedObservations;
 use first_seen::ProblemStartTracker;
-use sealane_diagnostics::problem::{Problem, TrafficHistory};
+use sealane_diagnostics::problem::{Problem, RefusedFailover, TrafficHistory};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Caches the latest diagnosis, so that concurrent requests share it.
@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(crate) struct ProblemCache {
     since: Mutex<ProblemStartTracker>,
     traffic_history: Mutex<TrafficHistory>,
+    refused_failovers: Mutex<Vec<RefusedFailover>>,
     pub(crate) latest: tokio::sync::Mutex<CachedProblems>,
 }
 
@@ -27,6 +28,10 @@ pub(crate) struct CachedProblems {
 impl ProblemCache {
     pub(crate) fn traffic_history(&self) -> MutexGuard<'_, TrafficHistory> {
         self.traffic_history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn refused_failovers(&self) -> MutexGuard<'_, Vec<RefusedFailover>> {
+        self.refused_failovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn since(&self) -> MutexGuard<'_, ProblemStartTracker> {

@@ -35,7 +35,7 @@ pub(crate) type ReplicaAnswers = Result<Vec<RouteAnswer>, String>;
 type ReplicaAnswer = Result<answer::Kind, String>;
 
 impl SummaryService {
-    /// Sends each cluster its query about routes. A rollout needs the answers of all replicas, and any other query only one.
+    /// Sends each cluster its query about routes. Rollouts and observed calls need the answers of all replicas, and any other query only one.
     ///
     /// # Errors
     /// Fails if too many queries are in flight.
@@ -43,8 +43,10 @@ impl SummaryService {
         &self,
         queries: Vec<(ClusterId, Arc<RouteQuery>)>,
     ) -> Result<BTreeMap<ClusterId, ReplicaAnswers>, AgentQueryError> {
-        let rollouts = queries.iter().filter(|(_, query)| matches!(**query, RouteQuery::Rollout { .. }));
-        let needs_all: BTreeSet<ClusterId> = rollouts.map(|(cluster, _)| *cluster).collect();
+        let per_replica = queries.iter().filter(|(_, query)| {
+            matches!(**query, RouteQuery::Rollout { .. } | RouteQuery::ObservedCalls(_))
+        });
+        let needs_all: BTreeSet<ClusterId> = per_replica.map(|(cluster, _)| *cluster).collect();
         let encode = |(cluster, query): (ClusterId, Arc<RouteQuery>)| {
             let encoded = serde_json::to_vec(&*query).unwrap_or_default();
             (cluster, Ask { kind: Some(ask::Kind::Routes(encoded)), ..Ask::default() })

@@ -172,17 +172,19 @@ async fn check_access(lab: &LocalLab, mesh: &ThreeClusters) -> Result<()> {
             "metadata": {"name": "cart-api", "namespace": "shop"}, "spec": {"rules": [rule]},
         })
     };
-    let closed = "denied shop/cart:80 in west 3/3 AccessPolicy shop/cart-api denies the connections of shop/client in east";
+    let port = mesh.servers[&("cart".to_owned(), WEST)][0].address.port();
+    let closed = format!(
+        "east/shop/client shop/cart:{port} now refused AccessPolicy shop/cart-api: no rule allows it"
+    );
     expect(
         lab,
         &mesh.federation,
         &what_if(lab, "west", &policy(json!({"clusters": ["north"]})))?,
-        0,
-        &[closed],
+        7,
+        &[&closed],
     )
     .await?;
 
-    let port = mesh.servers[&("cart".to_owned(), WEST)][0].address.port();
     let only_get = policy(json!({"http": {"namespaces": ["shop"], "ports": [port], "methods": ["GET"]}}));
     mesh.clusters[WEST].apply("access", &format!("{only_get}\n"))?;
     apply_policy(&mesh.clusters[WEST], "cart", "rateLimit: {perCaller: 500}")?;

@@ -197,7 +197,13 @@ impl ClusterIndex {
     /// The policies that restrict a pod's callers.
     #[must_use]
     pub fn access_to(&self, namespace: &Namespace, pod: Option<&PodInfo>) -> AccessTable {
-        let policies = self.policies_of(namespace, pod).into_iter();
+        self.access_for_labels(namespace, pod.map(|pod| &pod.labels))
+    }
+
+    /// Like [`Self::access_to`], for a pod that need not exist.
+    #[must_use]
+    pub fn access_for_labels(&self, namespace: &Namespace, labels: Option<&PodLabels>) -> AccessTable {
+        let policies = self.selecting(namespace, labels).into_iter();
         policies.filter_map(|(_, policy)| policy.access.clone()).collect()
     }
 

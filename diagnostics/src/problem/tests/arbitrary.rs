@@ -162,6 +162,7 @@ proptest! {
     ) {
         let world = after(&steps);
         let mut facts = DiagnosisInput {
+refused_failovers: Vec::new(),
             state: &world.state,
             now: Millis(now),
             has_leader,

@@ -27,8 +27,8 @@ pub(super) struct WhatIfObjects {
     exports: BTreeMap<ServiceKey, ParsedServiceExport>,
     /// The routes and TrafficPolicies, which the cluster's agent simulates.
     pub(super) routes: Vec<RoutingDocument>,
-    /// The AccessPolicies, which the agent parses and simulates.
-    pub(super) access_policies: Vec<Value>,
+    /// The AccessPolicies and EgressPolicies, which the agent parses and simulates.
+    pub(super) policies: Vec<Value>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -99,7 +99,7 @@ impl WhatIfObjects {
         self.services.is_empty()
             && self.exports.is_empty()
             && self.routes.is_empty()
-            && self.access_policies.is_empty()
+            && self.policies.is_empty()
     }
 
     /// The services that have an assumed Service or ServiceExport.
@@ -133,12 +133,12 @@ impl WhatIfObjects {
                 self.exports.insert(key, declared);
                 Ok(())
             }
-            "AccessPolicy"
+            "AccessPolicy" | "EgressPolicy"
                 if object["apiVersion"]
                     .as_str()
                     .is_none_or(|version| version.starts_with("sealane.dev/")) =>
             {
-                self.access_policies.push(object);
+                self.policies.push(object);
                 Ok(())
             }
             _ => crate::rest::routes::document(&object).map(|route| self.routes.extend(route)),
@@ -161,7 +161,7 @@ impl WhatIfObjects {
                 facts.push(WhatIfAssumption::Exported(service.clone(), export));
             }
         }
-        if facts.is_empty() && self.routes.is_empty() && self.access_policies.is_empty() && !self.is_empty() {
+        if facts.is_empty() && self.routes.is_empty() && self.policies.is_empty() && !self.is_empty() {
             return Err(format!(
                 "cluster {cluster} exports none of these Services, so nothing would change: add their ServiceExports"
             ));

@@ -1,0 +1,118 @@
+//! Finds the callers that one exporter of a service admits, and that another would refuse after a failover.
+
+use super::names::caller_name;
+use super::{CheckedCalls, check, collect};
+use crate::context::ServerContext;
+use crate::rest::ApiErrorResponse;
+use crate::rest::routes::ask_each;
+use sealane_api::access::AccessVerdict;
+use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
+use sealane_api::observed_calls::{CallFilter, Peer, SeenCall, WorkloadCalls};
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::state::State;
+use sealane_diagnostics::problem::RefusedFailover;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The pause after a check lasts at least this many times as long as the check, which bounds the load in a large federation.
+const PAUSE_FACTOR: u32 = 30;
+
+/// Keeps the input of the problem `failover-refused` up to date.
+pub(crate) async fn failover_check_loop(serving: ServerContext) {
+    let mut took = Duration::ZERO;
+    loop {
+        sleep(MIN_CHECK_INTERVAL.max(took * PAUSE_FACTOR)).await;
+        let started = Instant::now();
+        match check_failovers(&serving).await {
+            Ok(found) => *serving.problem_cache.refused_failovers() = found,
+            Err(error) => tracing::debug!(?error, "cannot check the policies of standby exporters"),
+        }
+        took = started.elapsed();
+    }
+}
+
+/// The exporters of those services that have several.
+fn shared_exporters<'a>(
+    state: &State,
+    services: impl Iterator<Item = &'a ServiceKey>,
+) -> BTreeSet<ClusterName> {
+    let shared = BTreeSet::from_iter(services).into_iter().filter(|it| state.shards_of(it).nth(1).is_some());
+    let ids: BTreeSet<_> = shared.flat_map(|service| state.shards_of(service)).map(|(id, _)| id).collect();
+    ids.iter().filter_map(|id| Some(state.clusters.get(id)?.name.clone())).collect()
+}
+
+async fn check_failovers(serving: &ServerContext) -> Result<Vec<RefusedFailover>, ApiErrorResponse> {
+    let (state, mut restricted) = (serving.state(), BTreeSet::<ServiceKey>::new());
+    let exporters = shared_exporters(&state, state.shards.keys().map(|(service, _)| service));
+    let queries = exporters.into_iter().map(|name| (name, RouteQuery::RestrictedExports)).collect();
+    for answer in ask_each(serving, queries).await.into_values() {
+        if let Ok(RouteAnswer::RestrictedExports(services)) = answer {
+            restricted.extend(services.iter().filter_map(|service| ServiceKey::parse(service).ok()));
+        }
+    }
+    let exporters = shared_exporters(&state, restricted.iter());
+    if exporters.is_empty() {
+        return Ok(Vec::new());
+    }
+    let namespaces = restricted.iter().map(|service| service.namespace.to_string()).collect();
+    let nothing_assumed = exporters.iter().map(|name| (name.clone(), Vec::new())).collect();
+    let calls =
+        collect(serving, CallFilter { namespaces, max_age_ms: None, only_exports: true }, exporters).await?;
+    let checked = check(serving, calls, nothing_assumed).await?.into_iter();
+    Ok(refused_failovers(&checked.filter_map(|(name, checked)| Some((name, checked.ok()?))).collect()))
+}
+
+/// A caller of a Service port. Unlike the pod's port, that is the same in all clusters.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ServiceCaller {
+    service: ServiceKey,
+    port: u16,
+    caller: String,
+}
+
+impl ServiceCaller {
+    fn of(entry: &WorkloadCalls, call: &SeenCall) -> Option<Self> {
+        let Peer::Mtls { caller, service: Some(service) } = &call.peer else { return None };
+        let port = entry.ports.iter().find(|it| it.service == *service && it.app_port == call.port)?.port;
+        Some(ServiceCaller { service: service.parse().ok()?, port, caller: caller_name(caller) })
+    }
+}
+
+/// The denied callers of the present workloads, with the reasons.
+fn denied(checked: &CheckedCalls) -> BTreeMap<ServiceCaller, &str> {
+    let denied =
+        checked.refused().filter(|(entry, _, it)| entry.is_present && it.verdict == AccessVerdict::Denied);
+    denied
+        .filter_map(|(entry, call, it)| Some((ServiceCaller::of(entry, call)?, it.reason.as_str())))
+        .collect()
+}
+
+pub(super) fn refused_failovers(clusters: &BTreeMap<ClusterName, CheckedCalls>) -> Vec<RefusedFailover> {
+    let mut admitted = BTreeMap::new();
+    for (cluster, checked) in clusters {
+        let denied = denied(checked);
+        for entry in checked.workloads.iter().filter(|entry| entry.is_present) {
+            let seen = entry.calls.iter().filter(|call| call.failover.is_none());
+            let callers = seen.filter_map(|call| ServiceCaller::of(entry, call));
+            admitted.extend(callers.filter(|it| !denied.contains_key(it)).map(|it| (it, cluster)));
+        }
+    }
+    let mut found = BTreeMap::new();
+    for (cluster, checked) in clusters {
+        for (call, reason) in denied(checked) {
+            let Some(admitting) = admitted.get(&call) else { continue };
+            let entry = found.entry((call.service.clone(), cluster)).or_insert_with(|| RefusedFailover {
+                service: call.service,
+                cluster: cluster.clone(),
+                reason: reason.to_owned(),
+                callers: BTreeSet::new(),
+                admitted_by: BTreeSet::new(),
+            });
+            entry.callers.insert(call.caller);
+            entry.admitted_by.insert(ClusterName::clone(admitting));
+        }
+    }
+    found.into_values().collect()
+}
