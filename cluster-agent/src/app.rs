@@ -335,20 +335,7 @@ impl Agent {
         let witness = platform.gateway_liveness(&index, &self.channels.proxies);
         tasks.spawn(gateways::run_liveness_tracker(witness, self.channels.gateways.clone(), stop.clone()));
         self.spawn_gateways(&tasks, &stop, &platform, &leadership);
-        let access = AccessReporter {
-            index: index.clone(),
-            catalog: self.channels.catalog.subscribe(),
-            proxies: self.channels.proxies.subscribe(),
-            others: self.channels.other_replica_proxies.subscribe(),
-            lines: self.channels.access.clone(),
-        };
-        tasks.spawn(uplink::run_access_reporter(access, stop.clone()));
-        tasks.spawn(route_status::report_ingress_findings(&self.channels, stop.clone()));
-        tasks.spawn(route_status::report_access_findings(
-            self.channels.policy_status_inputs(&index, &leadership),
-            self.channels.connection_stats.clone(),
-            stop.clone(),
-        ));
+        self.spawn_policy_reporters(&tasks, &stop, &index, &leadership);
         self.spawn_dns(&tasks, &stop, dns, assigned.subscribe());
         let sink = SinkParts { platform, assigned, leadership: leadership.clone(), index: index.clone() };
         self.spawn_sink(&tasks, &writers, &stop, sink);
@@ -368,6 +355,29 @@ impl Agent {
             tracing::warn!(open = tasks.len(), "shutdown timed out: some tasks are still running");
         }
         tasks.outcome()
+    }
+
+    fn spawn_policy_reporters(
+        &self,
+        tasks: &TaskSupervisor,
+        stop: &CancellationToken,
+        index: &Arc<RwLock<ClusterIndex>>,
+        leadership: &Leadership,
+    ) {
+        let access = AccessReporter {
+            index: index.clone(),
+            catalog: self.channels.catalog.subscribe(),
+            proxies: self.channels.proxies.subscribe(),
+            others: self.channels.other_replica_proxies.subscribe(),
+            lines: self.channels.access.clone(),
+        };
+        tasks.spawn(uplink::run_access_reporter(access, stop.clone()));
+        tasks.spawn(route_status::report_ingress_findings(&self.channels, stop.clone()));
+        tasks.spawn(route_status::report_access_findings(
+            self.channels.policy_status_inputs(index, leadership),
+            self.channels.connection_stats.clone(),
+            stop.clone(),
+        ));
     }
 
     /// Spawns the loops that build the shared proxy configuration and the status of routes and foreign meshes.
