@@ -58,20 +58,16 @@ impl ConnectionLog {
             self.calls().record_outside(target, counts);
         }
     }
-
-    /// Counts a new connection to an outside host.
-    pub(crate) fn record_outside(&self, call: OutsideCall<'_>) -> OutsideTarget {
-        self.metrics.count_outside(call.verdict);
-        let target = OutsideTarget::from(call);
-        self.calls().record_outside(&target, OutsideCounts { connections: 1, ..OutsideCounts::default() });
-        target
-    }
 }
 
 impl ConnectionGuard {
     /// Counts a new connection to an outside host. From now on, this connection's bytes and its failure count for that host.
     pub(crate) fn record_outside(&self, call: OutsideCall<'_>) {
-        let target = self.connections.record_outside(call);
+        self.metrics().count_outside(call.verdict);
+        let target = OutsideTarget::from(call);
+        self.connections
+            .calls()
+            .record_outside(&target, OutsideCounts { connections: 1, ..OutsideCounts::default() });
         self.update(|info| info.outside = Some(Box::new(target)));
     }
 }
