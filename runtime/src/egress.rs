@@ -207,7 +207,7 @@ async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream>
 
 /// Returns the first successful attempt, or all errors in order of arrival. The next attempt starts when one fails, or in
 /// parallel after `head_start`.
-pub(crate) async fn first_success<T: Send + 'static>(
+pub async fn first_success<T: Send + 'static>(
     mut attempts: impl Iterator<Item = impl Future<Output = io::Result<T>> + Send + 'static>,
     head_start: Duration,
 ) -> Result<T, Vec<io::Error>> {

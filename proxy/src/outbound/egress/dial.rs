@@ -6,7 +6,7 @@ use crate::context::ProxyContext;
 use crate::timeouts::ADDRESS_HEDGE_DELAY;
 use crate::tls::client::connect;
 use sealane_route::egress::Via;
-use sealane_runtime::hedge::{HedgeEvent, HedgedAttempts};
+use sealane_runtime::egress::first_success;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,20 +14,10 @@ use tokio::net::TcpStream;
 
 /// Connects to the first address that accepts. The next attempt begins when one fails or is slow.
 pub(crate) async fn connect_any(context: &ProxyContext, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let (mut attempts, mut untried, mut first_error) = (HedgedAttempts::new(), addresses.iter(), None);
-    loop {
-        if let Some(address) = untried.next() {
-            attempts.start((), ADDRESS_HEDGE_DELAY, connect(*address, context.mark));
-        }
-        match attempts.next().await {
-            HedgeEvent::Finished(_, Ok(stream)) => return Ok(stream),
-            HedgeEvent::Finished(_, Err(error)) => first_error = first_error.or(Some(error)),
-            HedgeEvent::Slow => {}
-            HedgeEvent::Exhausted => {
-                return Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()));
-            }
-        }
-    }
+    let attempts: Vec<_> = addresses.iter().map(|address| connect(*address, context.mark)).collect();
+    let connected = first_success(attempts.into_iter(), ADDRESS_HEDGE_DELAY).await;
+    connected
+        .map_err(|errors| errors.into_iter().next().unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
 }
 
 /// The candidates of an exit, only in the clusters that `via` names. Routes and TrafficPolicies of its import do not apply.

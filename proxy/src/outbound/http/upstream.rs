@@ -158,18 +158,7 @@ async fn connect_with(
     request: ConnectRequest,
     on_begin: impl FnOnce(&ConnectionGuard),
 ) -> Result<Box<dyn UpstreamStream>, ProxyError> {
-    let ConnectRequest {
-        context,
-        service,
-        from,
-        port,
-        target,
-        exit,
-        affinity_hash,
-        reached,
-        delegated,
-        test,
-    } = request;
+    let ConnectRequest { context, service, from, port, target, exit, delegated, test, .. } = request;
     if context.is_full(TrafficDirection::Outbound) {
         return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
@@ -180,7 +169,7 @@ async fn connect_with(
     let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
     on_begin(&connection);
     let target = target.map(|target| &port.balancer().targets[target]);
-    let client = affinity_hash.map(CallAffinity::by_hash);
+    let client = request.affinity_hash.map(CallAffinity::by_hash);
     let call = OutboundCall {
         choices: &port.choices,
         client,
@@ -200,7 +189,7 @@ async fn connect_with(
         connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         return Err(error);
     };
-    reached.get_or_init(|| index);
+    request.reached.get_or_init(|| index);
     let (connection, choice) = (Arc::new(connection), Arc::clone(&port.choices[index]));
     let migration = opened.upstream.migration_requests(&context);
     let shared = (Arc::clone(&context), Arc::clone(&choice), Arc::clone(&connection));
