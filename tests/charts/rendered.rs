@@ -39,7 +39,7 @@ fn the_job_installs_the_crds_that_helm_would_install() -> Result<()> {
     let installed = files.values().filter_map(Value::as_str).map(serde_saphyr::from_str);
     let installed = by_name(installed.collect::<Result<Vec<Value>, _>>()?);
     let rendered = by_name(objects(&render("sealane-crds", None, &[WITHOUT_JOB])?)?);
-    ensure!(installed.len() == 8 && installed == rendered, "{installed:#?}");
+    ensure!(installed.len() == 9 && installed == rendered, "{installed:#?}");
     Ok(())
 }
 
@@ -82,7 +82,7 @@ fn no_tool_deletes_what_has_to_outlive_a_release() -> Result<()> {
     rendered.extend(
         objects(&render("sealane-federation", None, &[])?)?.into_iter().filter(|o| o["kind"] == "Secret"),
     );
-    ensure!(rendered.len() == 9);
+    ensure!(rendered.len() == 10);
     for object in rendered {
         let annotations = &object["metadata"]["annotations"];
         ensure!(marks.iter().all(|(name, value)| annotations[*name] == *value), "{annotations}");

@@ -343,7 +343,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
 
         run("uninstall", &[])?;
         let left = plane.kubectl(&["get", "crd", "--output=name"]).await?;
-        ensure!(left.lines().count() == 8, "{left}");
+        ensure!(left.lines().count() == 9, "{left}");
         let delete: Vec<&str> = std::iter::once("delete").chain(left.lines()).collect();
         plane.kubectl(&delete).await?;
         until_true("nothing else was left", WAIT_TIMEOUT, async || {

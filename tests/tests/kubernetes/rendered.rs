@@ -107,7 +107,7 @@ async fn crds(environment: &Environment) -> Result<()> {
     .await?;
     delete(environment, &rendered).await?;
     let there = environment.kubectl("east", &["get", "crd", "--output=name"]).await?;
-    ensure!(there.lines().count() == 8, "{there}");
+    ensure!(there.lines().count() == 9, "{there}");
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
 mod authorizers;
+mod egress;
 mod ingress;
 mod local_calls;
 mod token_keys;
@@ -49,6 +50,7 @@ struct ConfigServiceFixture {
     index: Arc<RwLock<ClusterIndex>>,
     subscriptions: SubscriptionRegistry,
     key_sets: KeySetChannels,
+    proxies: ProxyRegistry,
     /// The addresses that the next proxy lists in its hello.
     cached_addresses: Vec<Vec<u8>>,
     world: ConfigTestState,
@@ -129,7 +131,7 @@ impl ConfigServiceFixture {
             drain: drain.subscribe(),
             index: index.clone(),
             probes: probes_to,
-            proxies,
+            proxies: proxies.clone(),
             subscriptions: subscriptions.clone(),
             key_sets: key_sets.clone(),
             refuse_unknown: false,
@@ -162,6 +164,7 @@ impl ConfigServiceFixture {
             index,
             subscriptions,
             key_sets,
+            proxies,
             cached_addresses: Vec::new(),
             world,
             probes,

@@ -104,3 +104,6 @@ impl ClusterIndex {
         changes.pods.extend(self.pods.iter().map(|(key, _)| key.clone()));
     }
 }
+
+#[cfg(test)]
+mod tests;

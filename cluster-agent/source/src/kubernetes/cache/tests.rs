@@ -89,6 +89,20 @@ fn unserved_kind_does_not_block_sync() {
 }
 
 #[test]
+fn unreadable_egress_policies_do_not_block_sync_and_do_not_count_as_none() {
+    for absent in [ListWatchEvent::NotServed, ListWatchEvent::Forbidden, ListWatchEvent::Skipped] {
+        let mut core = KubernetesSourceState::new(Vec::new());
+        for kind in WatchedKind::ALL.into_iter().filter(|kind| *kind != WatchedKind::EgressPolicy) {
+            core.on(kind, ListWatchEvent::Listed);
+        }
+        core.on(WatchedKind::EgressPolicy, absent);
+        assert_eq!(core.drain_events(), [SourceEvent::EgressPoliciesUnlisted(true), SourceEvent::Ready]);
+        core.on(WatchedKind::EgressPolicy, ListWatchEvent::Listed);
+        assert_eq!(core.drain_events(), [SourceEvent::EgressPoliciesUnlisted(false)]);
+    }
+}
+
+#[test]
 fn relist_sends_changes_and_removes_missing_objects() {
     let mut core = known();
     assert_eq!(

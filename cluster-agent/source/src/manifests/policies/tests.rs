@@ -1,6 +1,7 @@
 //! Edits a valid policy in a manifest directory, and compares the admitted callers before and after, also across a restart.
 
 mod deny;
+mod egress;
 
 use super::super::ManifestDirectory;
 use super::super::yaml::untyped;

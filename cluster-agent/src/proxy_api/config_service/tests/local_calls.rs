@@ -32,7 +32,7 @@ pub(super) fn apply(agent: &ConfigServiceFixture, change: IndexChange) {
     agent.subscriptions.publish(&index, changes);
 }
 
-fn subscriptions(add: &[[u8; 4]], remove: &[[u8; 4]]) -> wire::ProxyRequest {
+pub(super) fn subscriptions(add: &[[u8; 4]], remove: &[[u8; 4]]) -> wire::ProxyRequest {
     let list = |addresses: &[[u8; 4]]| addresses.iter().map(|address| address.to_vec()).collect();
     let change = wire::LocalSubscriptions { add: list(add), remove: list(remove), test_call_import: None };
     wire::ProxyRequest { kind: Some(Request::Subscriptions(change)) }
