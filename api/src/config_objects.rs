@@ -19,7 +19,7 @@ pub struct ConfigObjects {
     pub unlisted: Vec<UnlistedCluster>,
 }
 
-/// A route, a TrafficPolicy or an AccessPolicy of one cluster.
+/// A route or a policy of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigObject {
     /// The cluster that has it.
@@ -96,7 +96,7 @@ pub struct ConfigFilter {
 pub enum ConfigCategory {
     /// The routes of Gateway API.
     Routes,
-    /// TrafficPolicies and AccessPolicies.
+    /// TrafficPolicies, AccessPolicies and EgressPolicies.
     Policies,
 }
 

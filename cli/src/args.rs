@@ -210,7 +210,7 @@ pub enum Command {
     /// List the routes of all clusters, with their rules and conditions.
     #[command(after_help = config_objects::ROUTES_HELP)]
     Routes(ConfigListArgs),
-    /// List the TrafficPolicies and AccessPolicies of all clusters, with their settings and conditions.
+    /// List the TrafficPolicies, AccessPolicies and EgressPolicies of all clusters, with their settings and conditions.
     #[command(after_help = config_objects::POLICIES_HELP)]
     Policies(ConfigListArgs),
     /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; run
@@ -230,7 +230,7 @@ pub enum Command {
     /// Write AccessPolicies and EgressPolicies from observed connections.
     #[command(subcommand, after_help = access::HELP)]
     Access(AccessCommand),
-    /// Wait until a route, a TrafficPolicy or a revision is in force in every cluster and proxy.
+    /// Wait until a route, a TrafficPolicy, an EgressPolicy or a revision is in force in every cluster and proxy.
     #[command(after_help = wait::HELP)]
     Wait(WaitArgs),
     /// Check routes, policies and exports in files, and name the line and field of each error. Works offline.

@@ -33,7 +33,7 @@ pub(super) async fn routes(
     list(&serving, &uri, ConfigCategory::Routes).await.map(ApiJson)
 }
 
-/// The TrafficPolicies and AccessPolicies of all clusters, with their conditions and findings.
+/// The TrafficPolicies, AccessPolicies and EgressPolicies of all clusters, with their conditions and findings.
 #[utoipa::path(get, path = "/api/v1/policies", tag = "service", params(ConfigFilter, super::openapi::ConsistentParam),
     responses((status = 200, body = ConfigObjects), (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn policies(
