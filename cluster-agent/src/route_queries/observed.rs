@@ -1,5 +1,7 @@
 //! Answers queries about this replica's observed calls. The servers combine the answers of all replicas and clusters. Pure.
 
+#[cfg(test)]
+mod tests;
 mod verdicts;
 
 pub(super) use verdicts::check;

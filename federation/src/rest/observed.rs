@@ -7,6 +7,8 @@ mod names;
 mod preview;
 mod rules;
 mod suggestion;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use failover_check::failover_check_loop;
 pub(super) use preview::preview;
