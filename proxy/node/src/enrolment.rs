@@ -294,7 +294,7 @@ impl Enrolment {
     async fn proxy_flags(&mut self, pod: &EnrolledPod, settings: &WorkerSettings) -> Result<Vec<String>> {
         if self.dns.is_none() && (self.workers.is_empty() || pod.egress.is_some()) {
             let pids = self.node.sandboxes.processes(&self.sandbox, &pod.uid).await?;
-            self.dns = PodDns::copy(pids, self.directory.path.clone()).await?;
+            self.dns = PodDns::copy(pod.uid.clone(), pids, self.directory.path.clone()).await?;
         }
         Ok(settings
             .proxy_flags

@@ -39,10 +39,19 @@ impl PodDns {
     }
 
     /// Copies the files of the first of these processes that has both.
-    pub(crate) async fn copy(pids: Vec<u32>, directory: PathBuf) -> Result<Option<Self>> {
+    pub(crate) async fn copy(pod_uid: String, pids: Vec<u32>, directory: PathBuf) -> Result<Option<Self>> {
         let copy = move || {
-            let read = |pid| Some([read_mounted(pid, HOSTS)?, read_mounted(pid, RESOLV_CONF)?]);
-            let Some([hosts, resolv_conf]) = pids.into_iter().find_map(read) else { return Ok(None) };
+            let read = |pid: u32| {
+                let root = PathBuf::from(format!("/proc/{pid}/root"));
+                read_etc(&root, HOSTS, MAX_DNS_FILE_BYTES).zip(read_etc(
+                    &root,
+                    RESOLV_CONF,
+                    MAX_DNS_FILE_BYTES,
+                ))
+            };
+            let mut containers =
+                pids.into_iter().filter(|pid| is_container_of(&pod_uid, &read_proc(*pid, "mountinfo")));
+            let Some((hosts, resolv_conf)) = containers.find_map(read) else { return Ok(None) };
             file::write(&directory.join(HOSTS), &hosts, FileAccess::Public)?;
             file::write(&directory.join(RESOLV_CONF), &resolv_conf, FileAccess::Public)?;
             Self::load(&directory)
@@ -51,9 +60,24 @@ impl PodDns {
     }
 }
 
-/// Reads a file that the runtime has mounted into a container's `/etc`. Any other file there is from the image or the node.
-fn read_mounted(pid: u32, name: &str) -> Option<Vec<u8>> {
-    let path = format!("/etc/{name}");
-    read_proc(pid, "mountinfo").lines().find(|line| line.split(' ').nth(4) == Some(&path))?;
-    read_etc(Path::new(&format!("/proc/{pid}/root")), name, MAX_DNS_FILE_BYTES)
+/// Whether the kubelet's hosts file of this pod is mounted for a process. The pause process has none, and a container that is
+/// still starting sees the node's files.
+fn is_container_of(pod_uid: &str, mountinfo: &str) -> bool {
+    mountinfo.lines().any(|line| {
+        let mut fields = line.split(' ').skip(3);
+        fields.next().is_some_and(|source| source.contains(pod_uid)) && fields.next() == Some("/etc/hosts")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_that_still_has_the_nodes_root_is_skipped() {
+        let starting =
+            "1 0 8:1 /docker/hosts /etc/hosts rw\n2 0 8:1 /pods/u-1/etc-hosts /run/rootfs/etc/hosts rw";
+        assert!(!is_container_of("u-1", starting));
+        assert!(is_container_of("u-1", "2 0 8:1 /pods/u-1/etc-hosts /etc/hosts rw"));
+    }
 }
