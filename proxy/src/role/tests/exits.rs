@@ -5,6 +5,7 @@ use super::*;
 use crate::config::exit::ExitConfig;
 use crate::io::relay::ReplayBuffer;
 use crate::outbound::call::OutboundCall;
+use crate::outbound::test_call::{TestHost, connect_outside};
 use crate::session::exit_connect::ExitTarget;
 use sealane_proto::agent::v1 as wire;
 use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
@@ -175,6 +176,11 @@ async fn via_uses_only_its_clusters_in_their_order_and_never_dials_directly() {
             assert_eq!(received, bytes);
             assert_eq!(local_calls::last_connection(context, "outbound")["cluster"], clusters[0]);
         }
+        context.resolver.learn_for_test("local.test", &[dialled.ip()]);
+        let name = TestHost::Name(HostName::parse("local.test").unwrap());
+        let step = connect_outside(context, name, address.port()).await.hops.pop().unwrap();
+        assert_eq!(step.at, format!("the exit in {} reached the host", clusters[0]), "{step:?}");
+        host.accept().await.unwrap();
     }
     for cluster in ["west", "south"] {
         let (mut client, mut status) =
