@@ -6,7 +6,9 @@ use anyhow::{Context, Result};
 use prost::Message;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab};
 use sealane_proto::agent::v1::{ObservedCallsHeader, WorkloadCalls};
-use sealane_proto::summary::v1::{CallRecord, CallReport, InboundCall, ObservedCaller, call_record};
+use sealane_proto::summary::v1::{
+    CallRecord, CallReport, InboundCall, ObservedCaller, OutsideTraffic, call_record,
+};
 use sealane_proto::types::v1::ServiceKey;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -75,7 +77,7 @@ fn report(service: &str, part: usize) -> CallReport {
         CallRecord { kind: Some(call_record::Kind::Inbound(call)), ..Default::default() }
     };
     let calls = (part..CALLERS_PER_WORKLOAD).step_by(REPORTS_PER_MINUTE).map(call).collect();
-    CallReport { calls, ..Default::default() }
+    CallReport { calls, overflowed: false, outside: Some(OutsideTraffic::default()) }
 }
 
 fn count_entries(mut saved: &[u8]) -> Result<usize> {
