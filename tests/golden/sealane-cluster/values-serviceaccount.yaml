@@ -171,13 +171,13 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceimports/status]
     verbs: [patch]
-  # Source: access policies. Sink: reads one if its conditions differ from the last write.
+  # Source: access and egress policies. Sink: reads one if its conditions differ from the last write.
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies]
+    resources: [accesspolicies, egresspolicies]
     verbs: [get, list, watch]
   # Sink: the conditions Accepted, Enforced and CallersRefused.
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies/status]
+    resources: [accesspolicies/status, egresspolicies/status]
     verbs: [patch]
   # Source: routes, the grants for their backends, and traffic policies. The pre-delete Job gets each to remove its status.
   - apiGroups: [gateway.networking.k8s.io]
@@ -237,7 +237,7 @@ rules:
     resources: [serviceexports, serviceimports]
     verbs: [get, list, watch]
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies, trafficpolicies, foreignservices]
+    resources: [accesspolicies, egresspolicies, trafficpolicies, foreignservices]
     verbs: [get, list, watch]
 
 ---

@@ -93,7 +93,7 @@ data:
               In the namespace of Sealane's agent it applies to the pods of every namespace.
               If several policies apply to a pod, one matching policy allows the caller,
               unless a deny rule matches. With targetRef it applies to the clients of
-              a Gateway instead.
+              a Gateway or an exit instead.
             properties:
               apiVersion:
                 type: string
@@ -1265,22 +1265,25 @@ data:
                         the deny, delete the policy
                       rule: size(self) > 0 || !oldSelf.exists(rule, has(rule.deny))
                   targetRef:
-                    description: A Gateway in the policy's namespace. The policy then
-                      applies to its listeners, and to no pod.
+                    description: A Gateway or a ForeignService of the type External in
+                      the policy's namespace. The policy then applies to it, and to no
+                      pod.
                     nullable: true
                     properties:
                       group:
                         description: The API group. It may be omitted.
                         enum:
                         - gateway.networking.k8s.io
+                        - sealane.dev
                         type: string
                       kind:
                         description: The kind of the target.
                         enum:
                         - Gateway
+                        - ForeignService
                         type: string
                       name:
-                        description: The Gateway's name.
+                        description: The target's name.
                         maxLength: 253
                         pattern: ^[a-z0-9.-]+$
                         type: string
@@ -1314,24 +1317,25 @@ data:
                     has(r.http) && !has(r.http.ports) || has(r.deny) && has(r.deny.http)
                     && !has(r.deny.http.ports))
                 - message: hosts and addresses need spec.targetRef with a Gateway
-                  rule: has(self.targetRef) || !has(self.rules) || !self.rules.exists(r,
-                    has(r.hosts) || has(r.addresses) || has(r.http) && (has(r.http.hosts)
-                    || has(r.http.addresses)) || has(r.deny) && (has(r.deny.hosts) ||
-                    has(r.deny.addresses) || has(r.deny.http) && (has(r.deny.http.hosts)
-                    || has(r.deny.http.addresses)) || has(r.deny.except) && (has(r.deny.except.hosts)
-                    || has(r.deny.except.addresses)) || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e,
-                    has(e.hosts) || has(e.addresses))))
+                  rule: has(self.targetRef) && self.targetRef.kind == 'Gateway' || !has(self.rules)
+                    || !self.rules.exists(r, has(r.hosts) || has(r.addresses) || has(r.http)
+                    && (has(r.http.hosts) || has(r.http.addresses)) || has(r.deny) &&
+                    (has(r.deny.hosts) || has(r.deny.addresses) || has(r.deny.http) &&
+                    (has(r.deny.http.hosts) || has(r.deny.http.addresses)) || has(r.deny.except)
+                    && (has(r.deny.except.hosts) || has(r.deny.except.addresses)) || has(r.deny.exceptAny)
+                    && r.deny.exceptAny.exists(e, has(e.hosts) || has(e.addresses))))
                 - message: a Gateway's client has no identity, cluster or namespace; use
                     addresses or a token
-                  rule: '!has(self.targetRef) || !has(self.rules) || !self.rules.exists(r,
-                    has(r.identities) || has(r.clusters) || has(r.namespaces) || has(r.http)
-                    && (has(r.http.identities) || has(r.http.clusters) || has(r.http.namespaces))
-                    || has(r.deny) && (has(r.deny.identities) || has(r.deny.clusters)
-                    || has(r.deny.namespaces) || has(r.deny.http) && (has(r.deny.http.identities)
-                    || has(r.deny.http.clusters) || has(r.deny.http.namespaces)) || has(r.deny.except)
-                    && (has(r.deny.except.identities) || has(r.deny.except.clusters) ||
-                    has(r.deny.except.namespaces)) || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e,
-                    has(e.identities) || has(e.clusters) || has(e.namespaces))))'
+                  rule: '!has(self.targetRef) || self.targetRef.kind != ''Gateway'' ||
+                    !has(self.rules) || !self.rules.exists(r, has(r.identities) || has(r.clusters)
+                    || has(r.namespaces) || has(r.http) && (has(r.http.identities) ||
+                    has(r.http.clusters) || has(r.http.namespaces)) || has(r.deny) &&
+                    (has(r.deny.identities) || has(r.deny.clusters) || has(r.deny.namespaces)
+                    || has(r.deny.http) && (has(r.deny.http.identities) || has(r.deny.http.clusters)
+                    || has(r.deny.http.namespaces)) || has(r.deny.except) && (has(r.deny.except.identities)
+                    || has(r.deny.except.clusters) || has(r.deny.except.namespaces)) ||
+                    has(r.deny.exceptAny) && r.deny.exceptAny.exists(e, has(e.identities)
+                    || has(e.clusters) || has(e.namespaces))))'
                 - message: 'an update cannot remove spec.rules; a rule for every caller
                     is identities: ["*"]'
                   rule: '!has(oldSelf.rules) || has(self.rules)'
@@ -1732,6 +1736,333 @@ data:
         storage: false
         subresources:
           status: {}
+  egresspolicies.yaml: |-
+    apiVersion: apiextensions.k8s.io/v1
+    kind: CustomResourceDefinition
+    metadata:
+      annotations:
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        helm.sh/resource-policy: keep
+        kustomize.toolkit.fluxcd.io/prune: disabled
+      labels:
+        app.kubernetes.io/instance: sealane
+        app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: sealane-crds
+        app.kubernetes.io/part-of: sealane
+        app.kubernetes.io/version: 0.1.0
+        helm.sh/chart: sealane-crds-0.1.0
+      name: egresspolicies.sealane.dev
+    spec:
+      group: sealane.dev
+      names:
+        kind: EgressPolicy
+        listKind: EgressPolicyList
+        plural: egresspolicies
+        singular: egresspolicy
+      scope: Namespaced
+      versions:
+      - additionalPrinterColumns:
+        - description: Whether destinations that match no rule are refused or only reported.
+          jsonPath: .spec.mode
+          name: Mode
+          type: string
+        - description: Whether the policy is valid.
+          jsonPath: .status.conditions[?(@.type=="Accepted")].status
+          name: Accepted
+          type: string
+        - description: Whether the policy is enforced for all of its pods.
+          jsonPath: .status.conditions[?(@.type=="Enforced")].status
+          name: Enforced
+          type: string
+        - jsonPath: .metadata.creationTimestamp
+          name: Age
+          type: date
+        name: v1alpha1
+        schema:
+          openAPIV3Schema:
+            description: Defines the destinations outside the cluster that the selected
+              meshed pods may connect to. If several policies of a namespace select a
+              pod, one matching rule allows a destination. In the namespace of Sealane's
+              agent it is a ceiling for the pods of every namespace, whose own policies
+              can only narrow it.
+            properties:
+              apiVersion:
+                type: string
+              kind:
+                type: string
+              metadata:
+                type: object
+              spec:
+                description: The policy.
+                properties:
+                  mode:
+                    default: Enforce
+                    description: 'How destinations that match no rule are handled: Enforce
+                      refuses them, Audit allows and reports them.'
+                    enum:
+                    - Enforce
+                    - Audit
+                    type: string
+                  podSelector:
+                    description: The pods that the policy applies to. The default is all
+                      pods.
+                    nullable: true
+                    properties:
+                      matchExpressions:
+                        description: Further requirements for a pod's labels.
+                        items:
+                          properties:
+                            key:
+                              description: The label key.
+                              maxLength: 317
+                              minLength: 1
+                              type: string
+                            operator:
+                              description: How the label is compared with the values.
+                              enum:
+                              - In
+                              - NotIn
+                              - Exists
+                              - DoesNotExist
+                              maxLength: 12
+                              type: string
+                            values:
+                              description: The label values, for In and NotIn.
+                              items:
+                                maxLength: 63
+                                type: string
+                              maxItems: 64
+                              type: array
+                              x-kubernetes-list-type: atomic
+                          required:
+                          - key
+                          - operator
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - message: has an unknown field, or a field without a value;
+                              its fields are key, operator, values
+                            rule: 'size(dyn(self)) == (has(self.key) ? 1 : 0) + (has(self.operator)
+                              ? 1 : 0) + (has(self.values) ? 1 : 0)'
+                          - message: In and NotIn need values; Exists and DoesNotExist
+                              take none
+                            rule: (self.operator in ['In', 'NotIn']) == (has(self.values)
+                              && size(self.values) > 0)
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                        x-kubernetes-list-type: atomic
+                        x-kubernetes-validations:
+                        - message: an update cannot make matchExpressions empty; fill
+                            it in, or remove the field
+                          rule: size(self) > 0 || size(oldSelf) == 0
+                        - message: an update cannot add an empty text to values
+                          rule: '!self.exists(e, has(e.values) && '''' in e.values) ||
+                            oldSelf.exists(e, has(e.values) && '''' in e.values)'
+                      matchLabels:
+                        additionalProperties:
+                          maxLength: 63
+                          nullable: true
+                          type: string
+                        description: Labels that a pod must have.
+                        maxProperties: 64
+                        nullable: true
+                        type: object
+                        x-kubernetes-validations:
+                        - message: a label has no value
+                          rule: self.all(key, type(self[key]) == string)
+                        - message: an update cannot make matchLabels empty; fill it in,
+                            or remove the field
+                          rule: size(self) > 0 || size(oldSelf) == 0
+                        - message: an update cannot make the value of a label empty
+                          rule: self.all(key, self[key] != '' || !(key in oldSelf) ||
+                            oldSelf[key] == '')
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field, or a field without a value; its fields
+                        are matchLabels, matchExpressions
+                      rule: 'size(dyn(self)) == (has(self.matchLabels) ? 1 : 0) + (has(self.matchExpressions)
+                        ? 1 : 0)'
+                  rules:
+                    description: The allowed destinations, with at most 10,000 hosts and
+                      10,000 address ranges in all. An empty list allows none.
+                    items:
+                      properties:
+                        addresses:
+                          description: IPv4 or IPv6 ranges in CIDR notation.
+                          items:
+                            maxLength: 49
+                            pattern: ^[0-9A-Fa-f:.]+/[0-9]{1,3}$
+                            type: string
+                          maxItems: 10000
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        hosts:
+                          description: DNS names. A leading wildcard stands for one or
+                            more labels.
+                          items:
+                            maxLength: 254
+                            pattern: ^(\*\.)?[A-Za-z0-9-]+(\.[A-Za-z0-9-]+)*\.?$
+                            type: string
+                          maxItems: 10000
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        ports:
+                          description: The TCP ports. A rule without hosts may omit them,
+                            and then allows all ports.
+                          items:
+                            maximum: 65535
+                            minimum: 1
+                            type: integer
+                          maxItems: 64
+                          minItems: 1
+                          nullable: true
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        protocol:
+                          description: With TCP, the hosts must be exact names, and the
+                            dialled address must belong to one of them. Without it, the
+                            hosts match the TLS server name or the HTTP Host.
+                          enum:
+                          - TCP
+                          nullable: true
+                          type: string
+                        via:
+                          description: The exit that carries these connections. They never
+                            leave directly.
+                          nullable: true
+                          properties:
+                            clusters:
+                              description: The only clusters whose exits are used, in
+                                the order of failover.
+                              items:
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            service:
+                              description: An exported ForeignService of the type External,
+                                as NAME or NAMESPACE/NAME.
+                              maxLength: 127
+                              pattern: ^([a-z0-9-]+/)?[a-z0-9-]+$
+                              type: string
+                          required:
+                          - service
+                          - clusters
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - message: has an unknown field, or a field without a value;
+                              its fields are service, clusters
+                            rule: 'size(dyn(self)) == (has(self.service) ? 1 : 0) + (has(self.clusters)
+                              ? 1 : 0)'
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      x-kubernetes-validations:
+                      - message: has an unknown field, or a field without a value; its
+                          fields are hosts, addresses, ports, protocol, via
+                        rule: 'size(dyn(self)) == (has(self.hosts) ? 1 : 0) + (has(self.addresses)
+                          ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.protocol) ?
+                          1 : 0) + (has(self.via) ? 1 : 0)'
+                      - message: a rule needs hosts or addresses
+                        rule: has(self.hosts) || has(self.addresses)
+                      - message: a rule with hosts needs ports
+                        rule: '!has(self.hosts) || has(self.ports)'
+                      - message: addresses cannot be used with via, because an exit connects
+                          only to hosts
+                        rule: '!has(self.via) || !has(self.addresses)'
+                    maxItems: 1000
+                    type: array
+                    x-kubernetes-list-type: atomic
+                required:
+                - rules
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: has an unknown field, or a field without a value; its fields
+                    are podSelector, mode, rules
+                  rule: 'size(dyn(self)) == (has(self.podSelector) ? 1 : 0) + (has(self.mode)
+                    ? 1 : 0) + (has(self.rules) ? 1 : 0)'
+                - message: an update cannot empty spec.podSelector; to select all pods,
+                    create a new policy and delete this one
+                  rule: '!has(oldSelf.podSelector) || !(has(oldSelf.podSelector.matchLabels)
+                    && size(oldSelf.podSelector.matchLabels) > 0 || has(oldSelf.podSelector.matchExpressions)
+                    && size(oldSelf.podSelector.matchExpressions) > 0) || has(self.podSelector)
+                    && (has(self.podSelector.matchLabels) && size(self.podSelector.matchLabels)
+                    > 0 || has(self.podSelector.matchExpressions) && size(self.podSelector.matchExpressions)
+                    > 0)'
+              status:
+                description: The policy's status. The agent writes it.
+                properties:
+                  conditions:
+                    description: The current conditions, one per type.
+                    items:
+                      properties:
+                        lastTransitionTime:
+                          description: When the status last changed.
+                          format: date-time
+                          type: string
+                        message:
+                          description: A human-readable message.
+                          maxLength: 32768
+                          type: string
+                        observedGeneration:
+                          description: The object's generation that the condition refers
+                            to.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        reason:
+                          description: A machine-readable reason, or several separated
+                            by commas.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        status:
+                          description: The condition's status.
+                          enum:
+                          - "True"
+                          - "False"
+                          - Unknown
+                          type: string
+                        type:
+                          description: The condition type (Accepted, Enforced, ResolvedRefs).
+                          maxLength: 316
+                          type: string
+                      required:
+                      - lastTransitionTime
+                      - message
+                      - reason
+                      - status
+                      - type
+                      type: object
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - type
+                    x-kubernetes-list-type: map
+                type: object
+            required:
+            - spec
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+            x-kubernetes-validations:
+            - message: has an unknown field, or a field without a value; its fields are
+                apiVersion, kind, metadata, spec, status
+              rule: 'size(dyn(self)) == (has(self.apiVersion) ? 1 : 0) + (has(self.kind)
+                ? 1 : 0) + (has(self.metadata) ? 1 : 0) + (has(self.spec) ? 1 : 0) + (has(self.status)
+                ? 1 : 0)'
+        served: true
+        storage: true
+        subresources:
+          status: {}
   foreignmeshes.yaml: |-
     apiVersion: apiextensions.k8s.io/v1
     kind: CustomResourceDefinition
@@ -1932,7 +2263,7 @@ data:
           jsonPath: .spec.mesh
           name: Mesh
           type: string
-        - description: The service's name in that mesh.
+        - description: The name of the service or the outside host.
           jsonPath: .spec.host
           name: Host
           type: string
@@ -1952,7 +2283,8 @@ data:
         schema:
           openAPIV3Schema:
             description: Makes a Service of the same name, whose calls go to a service
-              of a foreign mesh with mTLS.
+              of a foreign mesh with mTLS. With the type External and a ServiceExport,
+              it makes this cluster's gateways an exit to outside hosts instead.
             properties:
               apiVersion:
                 type: string
@@ -1973,7 +2305,8 @@ data:
                     maxLength: 316
                     type: string
                   host:
-                    description: The service's DNS name or IP address in that mesh.
+                    description: The service's DNS name or IP address in that mesh. An
+                      exit has a DNS name or a wildcard.
                     maxLength: 253
                     type: string
                   identities:
@@ -1997,13 +2330,45 @@ data:
                     maxItems: 64
                     minItems: 1
                     type: array
+                  tls:
+                    description: Only for an exit. The gateway originates TLS for plaintext
+                      callers, and verifies the host's name.
+                    nullable: true
+                    properties:
+                      clientCertificate:
+                        description: Presents the certificate that the chart value gateway.exitCertificates
+                          names.
+                        type: boolean
+                      port:
+                        description: The host's TLS port. The default is the port that
+                          the caller dialled.
+                        maximum: 65535
+                        minimum: 1
+                        type: integer
+                      roots:
+                        description: The trusted root certificates as PEM. The default
+                          is the public roots.
+                        maxLength: 65536
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  type:
+                    description: Mesh (the default) for a service of a foreign mesh, or
+                      External for an exit.
+                    enum:
+                    - Mesh
+                    - External
+                    type: string
                 required:
-                - mesh
                 - host
                 - ports
-                - identities
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: the type Mesh needs mesh and identities, and the type External
+                    has neither
+                  rule: 'has(self.type) && self.type == ''External'' ? !has(self.mesh)
+                    && !has(self.identities) : has(self.mesh) && has(self.identities)'
               status:
                 description: The object's status. The agent writes it.
                 properties:
@@ -3189,6 +3554,7 @@ rules:
       - accesspolicies.sealane.dev
       - admissions.sealane.dev
       - clusterproperties.about.k8s.io
+      - egresspolicies.sealane.dev
       - foreignmeshes.sealane.dev
       - foreignservices.sealane.dev
       - serviceexports.multicluster.x-k8s.io
@@ -3221,7 +3587,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-fe3c1fb241
+  name: sealane-crds-eb5475bdb4
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
@@ -3269,6 +3635,7 @@ spec:
             - --auto=/etc/sealane/crds/accesspolicies.yaml
             - --auto=/etc/sealane/crds/admissions.yaml
             - --auto=/etc/sealane/crds/clusterproperties.yaml
+            - --auto=/etc/sealane/crds/egresspolicies.yaml
             - --auto=/etc/sealane/crds/foreignmeshes.yaml
             - --auto=/etc/sealane/crds/foreignservices.yaml
             - --auto=/etc/sealane/crds/serviceexports.yaml
