@@ -14,7 +14,7 @@ use crate::io::tcp_stream::{BufferedTcpStream, ClientStream, PeerStream};
 use crate::outbound::egress::dial::connect_any;
 use crate::session::exit_connect::{CONNECT_PREFIX, ExitResponse, ExitTarget};
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::ConnectionResult;
 use crate::timeouts::{EXIT_CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT};
 use crate::tls::error_text;
@@ -40,6 +40,8 @@ enum ExitError {
         "an AccessPolicy's http rule or a rate limit applies to this port, and an exit does not check requests"
     )]
     NeedsRequestChecks,
+    #[error("{}", .0.why)]
+    Revoked(RevocationReason),
     #[error(transparent)]
     Resolve(#[from] ResolveError),
     #[error(
@@ -59,7 +61,7 @@ enum ExitError {
 impl ExitError {
     fn status(&self, exit: &ExitConfig) -> StatusCode {
         match self {
-            Self::OtherTarget(..) | Self::NeedsRequestChecks => StatusCode::FORBIDDEN,
+            Self::OtherTarget(..) | Self::NeedsRequestChecks | Self::Revoked(_) => StatusCode::FORBIDDEN,
             // One bad name under a wildcard must not move the other names to the next exit.
             Self::Resolve(_) | Self::InternalAddress | Self::Connect(_) | Self::Handshake(_)
                 if exit.only_host().is_none() =>
@@ -133,6 +135,9 @@ impl ExitConnection<'_> {
     }
 
     fn authorize(&self, target: &ExitTarget, connection: &ConnectionGuard) -> Result<(), ExitError> {
+        if let Some(reason) = connection.revoked().reason() {
+            return Err(ExitError::Revoked(reason));
+        }
         let port = self.backend.app_port;
         if target.port != port || !self.exit.hosts.matches(target.host.as_str()) {
             return Err(ExitError::OtherTarget(self.exit.hosts.clone(), port));

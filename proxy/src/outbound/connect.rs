@@ -427,7 +427,9 @@ impl<'a> ConnectAttempts<'a> {
         failure: ConnectFailure,
     ) {
         if self.call.test.is_none() {
-            eject(context, choice, self.began, why);
+            if self.call.test.is_none() {
+                eject(context, choice, self.began, why);
+            }
         }
         self.record_failure(choice, why, failure);
     }
