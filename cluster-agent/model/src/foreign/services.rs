@@ -99,7 +99,11 @@ fn import(
 pub(super) fn exit_health(catalog: &LocalCatalog, key: &ServiceKey) -> (ForeignHealth, String) {
     match catalog.shards.get(key).and_then(|shard| shard.exit.as_ref()) {
         Some(Ok(exit)) => {
-            (ForeignHealth::Ready, format!("this cluster's gateways connect to {}", exit.spec.host))
+            let tls = if exit.spec.tls.is_some() { "originate" } else { "add no" };
+            (
+                ForeignHealth::Ready,
+                format!("this cluster's gateways connect to {}, and {tls} TLS", exit.spec.host),
+            )
         }
         Some(Err(reason)) => (ForeignHealth::NotAccepted, reason.to_string()),
         None => (ForeignHealth::NotAccepted, format!("it is not exported: create a ServiceExport {key}")),

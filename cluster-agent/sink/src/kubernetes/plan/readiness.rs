@@ -3,6 +3,7 @@
 use super::{ServicePlanner, WAITING_FOR_ADDRESS_MESSAGE, taken_message};
 use crate::kubernetes::cache::object::ObjectKey;
 use crate::kubernetes::objects::{derived, remote_networks};
+use sealane_agent_model::catalog::EXIT_ADDRESS;
 use sealane_agent_model::desired::{ConditionDraft, family_of, shorten, with_notes};
 use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::compute::reachability::{
@@ -137,8 +138,8 @@ fn ready_message(import: &Import, gaps: &ReachabilityGaps) -> String {
     with_notes(message, &gaps.sentences())
 }
 
-/// The clusters and IP families of the endpoints, if there are some and none is in `families`. A gateway counts as reachable
-/// in any family.
+/// The clusters and IP families of the endpoints, if there are some and none is in `families`. A gateway or an exit counts as
+/// reachable in any family.
 fn of_other_families<'a>(
     import: &'a Import,
     families: &[IpFamily],
@@ -146,7 +147,9 @@ fn of_other_families<'a>(
     let (mut clusters, mut theirs) = (BTreeSet::new(), BTreeSet::new());
     for candidate in &import.candidates {
         match &candidate.path {
-            CandidateRoute::Direct { address, .. } if !families.contains(&family_of(*address)) => {
+            CandidateRoute::Direct { address, .. }
+                if *address != EXIT_ADDRESS && !families.contains(&family_of(*address)) =>
+            {
                 clusters.insert(&candidate.cluster);
                 theirs.insert(family_of(*address));
             }
