@@ -17,7 +17,8 @@ use super::routes::{AgentError, ask_agents, ask_each, importers};
 use super::{ApiErrorResponse, ApiJson, ReadContext, blocking};
 use crate::context::ServerContext;
 use axum::extract::{Path, Query};
-use federation_calls::FederationCalls;
+use expected::{ExpectedCalls, expected_calls};
+use federation_calls::{FederationCalls, mark_truncated};
 use sealane_api as api;
 use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
 use sealane_api::observed_calls::{
@@ -84,7 +85,11 @@ pub(super) async fn suggestions(
         )));
     }
     blocking(move || {
-        let (workloads, coverage) = (expected::expected_calls(&calls, cluster.as_str()), calls.coverage());
+        let ExpectedCalls { workloads, is_truncated } = expected_calls(&calls, cluster.as_str());
+        let mut coverage = calls.coverage();
+        if is_truncated {
+            mark_truncated(&mut coverage, &cluster);
+        }
         if workloads.is_empty() && !coverage.incomplete {
             return Err(ApiErrorResponse::not_found(format!(
                 "cluster {cluster} has no workload in the namespace {namespace}"
@@ -158,11 +163,11 @@ async fn check(
 ) -> Result<BTreeMap<ClusterName, Result<CheckedCalls, AgentError>>, ApiErrorResponse> {
     let (queries, expected): (Vec<_>, Vec<_>) = blocking(move || {
         let prepared = assumed.into_iter().map(|(cluster, assumed)| {
-            let (mut workloads, mut budget) =
-                (expected::expected_calls(&calls, cluster.as_str()), MessageBudget::default());
+            let ExpectedCalls { mut workloads, is_truncated } = expected_calls(&calls, cluster.as_str());
+            let mut budget = MessageBudget::default();
             budget.truncate(&mut workloads);
             let query = RouteQuery::CheckCalls { workloads: workloads.clone(), assumed };
-            ((cluster, query), (workloads, budget.is_exceeded()))
+            ((cluster, query), (workloads, is_truncated || budget.is_exceeded()))
         });
         prepared.unzip()
     })

@@ -13,12 +13,22 @@ use sealane_core::identity::SpiffeId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The workloads of `target` with their expected calls, each once and sorted.
-pub(super) fn expected_calls(all: &FederationCalls, target: &str) -> Vec<WorkloadCalls> {
-    let Some(own) = all.clusters.get(target) else { return Vec::new() };
+/// Bounds a prediction, because each caller of a service counts for each of its workloads. The workloads get equal shares.
+const MAX_EXPECTED_CALLS: usize = 200_000;
+
+#[derive(Default)]
+pub(super) struct ExpectedCalls {
+    /// The calls of each are distinct and sorted.
+    pub(super) workloads: Vec<WorkloadCalls>,
+    pub(super) is_truncated: bool,
+}
+
+pub(super) fn expected_calls(all: &FederationCalls, target: &str) -> ExpectedCalls {
+    let Some(own) = all.clusters.get(target) else { return ExpectedCalls::default() };
     let prediction = Prediction { all, target, import_callers: import_callers(all) };
     let mut workloads = latest_versions(&own.workloads);
     prediction.add_scaled_to_zero(own, &mut workloads);
+    let (share, mut is_truncated) = (MAX_EXPECTED_CALLS / workloads.len().max(1), false);
     for entry in &mut workloads {
         let mut calls = std::mem::take(&mut entry.calls);
         calls.extend(prediction.through_imports(entry));
@@ -28,9 +38,10 @@ pub(super) fn expected_calls(all: &FederationCalls, target: &str) -> Vec<Workloa
             (call.peer.clone(), call.port, call.failover.clone(), Reverse(call.last_ms))
         });
         calls.dedup_by(|next, kept| next.peer == kept.peer && next.port == kept.port);
-        entry.calls = calls;
+        is_truncated |= calls.len() > share;
+        entry.calls.extend(calls.into_iter().take(share));
     }
-    workloads
+    ExpectedCalls { workloads, is_truncated }
 }
 
 /// Gives the calls of a workload's former versions to its present ones.

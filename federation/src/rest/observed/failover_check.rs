@@ -4,7 +4,7 @@ use super::names::caller_name;
 use super::{CheckedCalls, check, collect};
 use crate::context::ServerContext;
 use crate::rest::ApiErrorResponse;
-use crate::rest::routes::ask_each;
+use crate::rest::routes::{AgentError, ask_each};
 use sealane_api::access::AccessVerdict;
 use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
 use sealane_api::observed_calls::{CallFilter, Peer, SeenCall, WorkloadCalls};
@@ -47,9 +47,14 @@ async fn check_failovers(serving: &ServerContext) -> Result<Vec<RefusedFailover>
     let (state, mut restricted) = (serving.state(), BTreeSet::<ServiceKey>::new());
     let exporters = shared_exporters(&state, state.shards.keys().map(|(service, _)| service));
     let queries = exporters.into_iter().map(|name| (name, RouteQuery::RestrictedExports)).collect();
-    for answer in ask_each(serving, queries).await.into_values() {
-        if let Ok(RouteAnswer::RestrictedExports(services)) = answer {
-            restricted.extend(services.iter().filter_map(|service| ServiceKey::parse(service).ok()));
+    for (cluster, answer) in ask_each(serving, queries).await {
+        match answer {
+            Ok(RouteAnswer::RestrictedExports(services)) => {
+                restricted.extend(services.iter().filter_map(|service| ServiceKey::parse(service).ok()));
+            }
+            Err(busy @ AgentError::Busy) => return Err(busy.response(&cluster)),
+            // Other problems report an agent that is away.
+            _ => {}
         }
     }
     let exporters = shared_exporters(&state, restricted.iter());

@@ -68,6 +68,11 @@ impl FederationCalls {
     }
 }
 
+pub(super) fn mark_truncated(coverage: &mut CallCoverage, cluster: &ClusterName) {
+    coverage.incomplete = true;
+    coverage.gaps.push(format!("in {cluster}: too many connections are expected, so some are left out"));
+}
+
 fn merge(replicas: Vec<ClusterCalls>) -> ClusterCalls {
     let mut all = ClusterCalls::default();
     for replica in replicas {

@@ -8,7 +8,15 @@ use std::collections::BTreeMap;
 pub(super) const NAME_LABELS: [&str; 4] = ["app.kubernetes.io/name", "app", "k8s-app", "name"];
 /// The labels that tell the parts and the installations of an application apart.
 const PART_LABELS: [&str; 3] = ["app.kubernetes.io/instance", "app.kubernetes.io/component", "component"];
-const VERSION_LABELS: [&str; 4] = ["app.kubernetes.io/version", "version", "helm.sh/chart", "chart"];
+/// The labels that differ between the versions or the replicas of a workload.
+const VARYING_LABELS: [&str; 6] = [
+    "app.kubernetes.io/version",
+    "version",
+    "helm.sh/chart",
+    "chart",
+    "apps.kubernetes.io/pod-index",
+    "statefulset.kubernetes.io/pod-name",
+];
 
 fn name_label(workload: &Workload) -> Option<&'static str> {
     NAME_LABELS.into_iter().find(|key| workload.labels.contains_key(*key))
@@ -20,7 +28,7 @@ pub(super) fn selector(workload: &Workload) -> BTreeMap<&str, &str> {
     let labels = workload.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let stable = labels.filter(|(key, _)| match name {
         Some(name) => *key == name || PART_LABELS.contains(key),
-        None => !VERSION_LABELS.contains(key),
+        None => !VARYING_LABELS.contains(key),
     });
     stable.collect()
 }

@@ -1,5 +1,6 @@
 //! The part of `/what-if` that checks AccessPolicies and EgressPolicies against the expected calls.
 
+use super::federation_calls::mark_truncated;
 use super::names::{application, caller_name};
 use super::{CheckedCalls, check, collect};
 use crate::context::ServerContext;
@@ -49,8 +50,7 @@ pub(in crate::rest) async fn preview(
         preview.refusals.extend(refusals(cluster.as_str(), &checked, clock::now()));
         preview.warnings.extend(checked.verdicts.notes.iter().map(|note| format!("in {cluster}: {note}")));
         if checked.verdicts.incomplete {
-            coverage.incomplete = true;
-            coverage.gaps.push(format!("in {cluster}: there are too many connections to check them all"));
+            mark_truncated(coverage, &cluster);
         }
     }
     Ok(preview)

@@ -1,6 +1,5 @@
 //! In east, web calls cart, which calls its local db, north's pay and an outside host. West is an idle copy without web.
 
-use super::expected::expected_calls;
 use super::failover_check::refused_failovers;
 use super::suggestion::PolicyDrafts;
 use super::*;
@@ -88,7 +87,7 @@ fn federation() -> FederationCalls {
 
 /// The evidence and the rules in the YAML, which must mean the same as the objects.
 fn suggested(all: &FederationCalls, cluster: &str) -> Vec<String> {
-    let drafts = PolicyDrafts::new("shop", &expected_calls(all, cluster));
+    let drafts = PolicyDrafts::new("shop", &expected_calls(all, cluster).workloads);
     let yaml = drafts.yaml(cluster, &all.coverage());
     assert_eq!(parse_documents(&yaml).unwrap(), drafts.objects());
     yaml.lines().filter_map(|line| Some(line.strip_prefix("    ")?.replace(" 1970-01-01", ""))).collect()
@@ -136,7 +135,9 @@ fn a_new_version_inherits_the_calls_of_the_former_one() {
     former.is_present = false;
     former.workload.labels.insert("version".to_owned(), "v1".to_owned());
     all.clusters.get_mut("north").unwrap().workloads.push(former);
-    let [present] = &expected_calls(&all, "north")[..] else { panic!("the former version is listed") };
+    let [present] = &expected_calls(&all, "north").workloads[..] else {
+        panic!("the former version is listed")
+    };
     assert!(present.is_present && present.calls.contains(&outside("weekly.example")));
 }
 
@@ -180,7 +181,7 @@ fn a_failover_is_refused_only_if_another_exporter_admits_the_caller() {
             let verdicts = CallVerdicts { refused, ..CallVerdicts::default() };
             (
                 cluster.parse().unwrap(),
-                CheckedCalls { workloads: expected_calls(&federation(), cluster), verdicts },
+                CheckedCalls { workloads: expected_calls(&federation(), cluster).workloads, verdicts },
             )
         });
         let found = refused_failovers(&checked.into()).into_iter();
