@@ -93,6 +93,10 @@ impl ExitConnection<'_> {
             Ok(Ok(named)) => named,
             // The client of a protocol in which the server speaks first.
             Err(_) => None,
+            // A test call to the import itself sends nothing.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return connection.end(ConnectionResult::Closed, "the caller named no host");
+            }
             Ok(Err(error)) => {
                 caller.abort();
                 return connection.end(ConnectionResult::Failed, error_text(&error));
@@ -181,7 +185,11 @@ impl ExitConnection<'_> {
 
 /// Reads the CONNECT request; `None` for a client that has dialled the import itself.
 async fn read_target(caller: &mut impl PeerStream) -> io::Result<Option<ExitTarget>> {
-    if !caller.fill_buf().await?.starts_with(CONNECT_PREFIX.as_bytes()) {
+    let first_bytes = caller.fill_buf().await?;
+    if first_bytes.is_empty() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if !first_bytes.starts_with(CONNECT_PREFIX.as_bytes()) {
         return Ok(None);
     }
     ExitTarget::read(caller).await.map(Some)
