@@ -58,7 +58,7 @@ impl WindowQuery {
 }
 
 /// Suggests AccessPolicies and EgressPolicies that allow a namespace's observed connections, also after a failover.
-#[utoipa::path(get, path = "/api/v1/suggestions/{namespace}",
+#[utoipa::path(get, path = "/api/v1/suggestions/{namespace}", tag = "what_if",
     params(("namespace" = String, Path, description = "The namespace."), SuggestionQuery, WindowQuery, super::openapi::ConsistentParam),
     responses((status = 200, body = Suggestion), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
