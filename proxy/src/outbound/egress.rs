@@ -17,7 +17,8 @@ use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
 use crate::listen::original_dst::{connect_original, forward_plain_with, record_end, splice_plain};
-use crate::telemetry::connections::{ConnectionGuard, EGRESS_REVOKED, RevocationSignal};
+use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::connections::observed::OutsideHandle;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::session_metrics::GaugeGuard;
 use decision::{EgressCall, EgressError, OutsideRoute};
@@ -132,7 +133,9 @@ impl EgressConnection<'_> {
             };
             let Ok(result) = match ended {
                 Ok(result) => Ok(result),
-                Err(()) => until(forwarding, self.revoke_on_change(None, connection.revoked())).await,
+                Err(()) => {
+                    until(forwarding, self.apply_policy_changes(None, connection.outside_handle())).await
+                }
             };
             result
         };
@@ -163,13 +166,13 @@ impl EgressConnection<'_> {
         let connection = context.connections.begin(TrafficDirection::Passthrough, None, self.from);
         self.call.record(context, &connection, None);
         connection.traffic().sent(first_bytes.len());
-        let (revoked, to) = (connection.revoked(), addresses[0]);
+        let (handle, to) = (connection.outside_handle(), addresses[0]);
         let connect = move || async move {
             let mut upstream = dial::connect_any(context, addresses).await?;
             upstream.write_all(&first_bytes).await.map(|()| upstream)
         };
         let forwarding = forward_plain_with(context, client, to, connection, connect);
-        let Ok(()) = until(forwarding, self.revoke_on_change(None, revoked)).await;
+        let Ok(()) = until(forwarding, self.apply_policy_changes(None, handle)).await;
     }
 
     async fn forward_to_exit(
@@ -198,16 +201,18 @@ impl EgressConnection<'_> {
             backend_tls: None,
             exit: Some(target),
         };
-        let (revoked, mut replay) = (connection.revoked(), ReplayBuffer::with_first_bytes(first_bytes));
+        let (handle, mut replay) = (connection.outside_handle(), ReplayBuffer::with_first_bytes(first_bytes));
         let relaying = proxy_opaque(context, &mut client, &mut replay, &call, connection);
-        let Ok(()) = until(relaying, self.revoke_on_change(Some(via), revoked)).await;
+        let Ok(()) = until(relaying, self.apply_policy_changes(Some(via), handle)).await;
     }
 
-    /// Revokes the connection when changed policies no longer allow it through `exit`.
-    async fn revoke_on_change(&mut self, exit: Option<&Via>, revoked: Arc<RevocationSignal>) -> Infallible {
+    /// Revokes the connection when changed policies no longer allow it through `exit`. Otherwise updates its verdict.
+    async fn apply_policy_changes(&mut self, exit: Option<&Via>, handle: OutsideHandle) -> Infallible {
         while self.policy_changes.changed().await.is_ok() {
-            if !Box::pin(self.call.is_still_allowed(self.context, exit)).await {
-                revoked.revoke(EGRESS_REVOKED);
+            if Box::pin(self.call.is_still_allowed(self.context, exit)).await {
+                handle.update(self.call.allowed_report(self.context, exit));
+            } else {
+                handle.revoke();
             }
         }
         std::future::pending().await

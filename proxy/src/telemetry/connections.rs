@@ -4,7 +4,7 @@
 //! The identities in a record come from that connection's certificates, never from the configuration.
 
 mod dump;
-mod observed;
+pub(crate) mod observed;
 
 use crate::authz::pod_access::PodAccess;
 use crate::io::byte_count::ByteCounters;

@@ -162,7 +162,8 @@ impl EgressCall {
         }
     }
 
-    /// Whether an open connection through `exit` may stay after a change of the policies. A DNS failure ends none.
+    /// Whether an open connection through `exit` may stay after a change of the policies. It stays if its claimed name is allowed
+    /// but cannot be resolved.
     pub(super) async fn is_still_allowed(&mut self, context: &ProxyContext, exit: Option<&Via>) -> bool {
         self.resolve_tcp_hosts(context).await;
         match self.route(context).await {

@@ -12,13 +12,22 @@ use std::net::SocketAddr;
 impl EgressCall {
     /// Attributes an allowed connection to this destination.
     pub(super) fn record(&self, context: &ProxyContext, connection: &ConnectionGuard, exit: Option<&Via>) {
+        connection.record_outside(self.allowed_report(context, exit));
+    }
+
+    /// The report of an allowed connection, with the verdict of the current audit policies.
+    pub(super) fn allowed_report<'a>(
+        &'a self,
+        context: &ProxyContext,
+        exit: Option<&'a Via>,
+    ) -> OutsideCall<'a> {
         let snapshot = context.current.load();
         let mut report = self.to_report();
         report.via = exit.map(|via| &via.service);
         if let Some(denial) = snapshot.egress.decide(&self.destination()).audited {
             (report.verdict, report.denied_by) = (EgressVerdict::Audited, denial.to_string());
         }
-        connection.record_outside(report);
+        report
     }
 
     /// Records a connection or a request that has no route.

@@ -1,12 +1,12 @@
 //! Derives observed calls from connection records. A connection is observed when it is established, and at each report while it is open.
 
-use super::{ConnectionGuard, ConnectionInfo, ConnectionLog, ConnectionRecord, lock};
+use super::{ConnectionGuard, ConnectionInfo, ConnectionLog, ConnectionRecord, EGRESS_REVOKED, lock};
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::observed_calls::{CallBuffer, CallKey, OutsideCall, OutsideTarget};
 use sealane_core::diagnostics::observed::{ObservedCall, ObservedCaller};
 use sealane_core::diagnostics::outside::OutsideCounts;
-use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 
 impl ConnectionRecord {
     /// `None` for a connection that tells nothing about the callers of an application.
@@ -60,7 +60,26 @@ impl ConnectionLog {
     }
 }
 
+/// Applies changed EgressPolicies to an open outside connection.
+#[derive(Debug)]
+pub(crate) struct OutsideHandle(Arc<ConnectionRecord>);
+
+impl OutsideHandle {
+    /// Replaces the reported name and verdict, without counting a new connection.
+    pub(crate) fn update(&self, call: OutsideCall<'_>) {
+        lock(&self.0.info).outside = Some(Box::new(call.into()));
+    }
+
+    pub(crate) fn revoke(&self) {
+        self.0.revoked.revoke(EGRESS_REVOKED);
+    }
+}
+
 impl ConnectionGuard {
+    pub(crate) fn outside_handle(&self) -> OutsideHandle {
+        OutsideHandle(Arc::clone(&self.entry))
+    }
+
     /// Counts a new connection to an outside host. From now on, this connection's bytes and its failure count for that host.
     pub(crate) fn record_outside(&self, call: OutsideCall<'_>) {
         self.metrics().count_outside(call.verdict);

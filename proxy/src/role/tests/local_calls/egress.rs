@@ -173,7 +173,7 @@ async fn audit_lets_the_server_speak_first_and_reports_a_name_that_arrives_in_pa
         assert_receives(&mut server, part).await;
     }
     let context = &outside.mesh.caller.context;
-    let reporter = StatsReporter::new(Arc::clone(&context.connections), context.identity.clone());
+    let mut reporter = StatsReporter::new(Arc::clone(&context.connections), context.identity.clone());
     let report = wait::poll_until_ok(async || reporter.take_calls().ok_or("no report".to_owned())).await;
     let edges = report.outside.edges.keys().map(|edge| {
         format!(
@@ -182,6 +182,12 @@ async fn audit_lets_the_server_speak_first_and_reports_a_name_that_arrives_in_pa
         )
     });
     assert_eq!(Vec::from_iter(edges), ["other.test Tls Audited by EgressPolicy shop/web"]);
+    outside.set_rules(Audit, vec![host_rule("other.test", outside.port)]).await;
+    eventually("the open connection is reported as allowed", || {
+        reporter.take_report();
+        reporter.take_calls().is_some_and(|it| it.outside.edges.keys().any(|edge| edge.denied_by.is_empty()))
+    })
+    .await;
     outside.set_rules(Enforce, Vec::new()).await;
     for client in [client, silent.0] {
         assert_eq!(read_all(client).await, Err(ErrorKind::ConnectionReset));
