@@ -100,14 +100,14 @@ pub fn run(args: Args) -> Result<ExitCode> {
 /// Whether a command must run on this machine: it reads or writes local files, compares with this program's version, or
 /// opens a browser.
 fn runs_locally(command: &Command) -> bool {
-    match command {
+    matches!(
+        command,
         Command::Cluster(ClusterCommand::Add(_))
-        | Command::Admin(AdminCommand::Create(_))
-        | Command::Reader(ReaderCommand::Create(_))
-        | Command::Upgrade(_)
-        | Command::Ui(_) => true,
-        _ => false,
-    }
+            | Command::Admin(AdminCommand::Create(_))
+            | Command::Reader(ReaderCommand::Create(_))
+            | Command::Upgrade(_)
+            | Command::Ui(_)
+    )
 }
 
 /// Rejects global options that precede a command that queries no server. A user who means kubectl's `--context` would
