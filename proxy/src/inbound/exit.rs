@@ -95,6 +95,7 @@ impl ExitConnection<'_> {
             Err(_) => None,
             // A test call to the import itself sends nothing.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                drop(close(caller).await);
                 return connection.end(ConnectionResult::Closed, "the caller named no host");
             }
             Ok(Err(error)) => {
@@ -120,7 +121,8 @@ impl ExitConnection<'_> {
                 let reason = format!("the exit cannot connect to {}: {error}", target.host);
                 let response = ExitResponse { status: error.status(self.exit), reason };
                 connection.fail(ConnectionResult::Refused, &response.reason, &[response.to_failure()]);
-                if !expects_response || refuse(caller, response).await.is_err() {
+                if !expects_response || response.write(caller).await.is_err() || close(caller).await.is_err()
+                {
                     caller.abort();
                 }
                 return;
@@ -205,9 +207,8 @@ async fn handshake(
     Ok(HostStream::Tls(Box::new(stream)))
 }
 
-/// Sends a refusal, and waits for the caller to close. Dropping a session's stream earlier could discard the refusal.
-async fn refuse(caller: &mut impl PeerStream, response: ExitResponse) -> io::Result<()> {
-    response.write(caller).await?;
+/// Closes gracefully, and waits for the caller's close. Dropping a session's stream earlier could discard a response.
+async fn close(caller: &mut impl PeerStream) -> io::Result<()> {
     let closed = async {
         caller.shutdown().await?;
         caller.fill_buf().await.map(|_| ())

@@ -209,6 +209,16 @@ async fn a_client_of_the_import_itself_reaches_the_only_host() {
 }
 
 #[tokio::test]
+async fn an_empty_connection_to_the_import_is_no_failure() {
+    let mut exits = Exits { has_sessions: false, ..Exits::start(closed_address()).await };
+    exits.configure(&exit_to("*.test"), None);
+    let mut stream = TcpStream::connect(exits.client.outbound().await).await.unwrap();
+    stream.shutdown().await.unwrap();
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(exits.gateways[0].connections("inbound", 1).await[0]["result"], "closed");
+}
+
+#[tokio::test]
 async fn originated_tls_verifies_the_host_and_presents_the_gateways_certificate() {
     let (ca, anonymous, known) =
         (Ca::new("backend.test"), greeting_app("anonymous").await, greeting_app("known").await);
