@@ -2,8 +2,10 @@
 
 use super::calls::{FailureIndex, ReportedFailure};
 use super::context::{DiagnosisContext, is_served};
+use super::foreign::has_report;
 use super::formatting::{join_nonempty, list, pluralize};
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use sealane_core::diagnostics::foreign::ForeignKind;
 use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
 use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{ExportSpec, InvalidExportReason};
@@ -89,7 +91,13 @@ pub(super) fn find<'a>(
         if survey.invalid.is_empty() { BTreeMap::new() } else { requested_unexported(context, calls) };
     for ((service, id), reason) in survey.invalid {
         if let Some(cluster) = context.cluster(id).filter(|cluster| context.is_connected(cluster)) {
-            problems.push(refused(calls, service, cluster, reason, &requested));
+            let mut problem = refused(calls, service, cluster, reason, &requested);
+            if has_report(context, &cluster.name, ForeignKind::Service, service) {
+                problem.next_step = format!(
+                    "correct the ForeignService {service}: only an accepted one of the type External can be exported"
+                );
+            }
+            problems.push(problem);
         }
     }
     for (service, exporters) in survey.without_endpoints {
