@@ -124,6 +124,9 @@ impl<'a> PolicyDrafts<'a> {
                 "the pods have no labels, so they share their policies with all pods that have no name label",
             );
         }
+        if egress.iter().any(|rule| rule.fields.get("addresses").is_some()) {
+            note("if an address in its rules can change, replace it by the host's name with protocol: TCP");
+        }
         let plaintext = calls.iter().filter_map(|call| match &call.peer {
             Peer::Plaintext(pod) => Some(pod.as_deref().unwrap_or("clients that are no pods")),
             _ => None,
