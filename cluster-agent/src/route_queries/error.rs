@@ -15,6 +15,8 @@ pub(super) enum TrafficQueryError {
         "{0} is a Service, a pod or an import, so no EgressPolicy applies; write a service as NAMESPACE/NAME"
     )]
     NotOutside(String),
+    #[error("{0} is a loopback or link-local address, and EgressPolicies cannot keep pods from those")]
+    HostLocal(std::net::IpAddr),
     #[error("no meshed pod matches, and EgressPolicies restrict only meshed pods")]
     NoMeshedPod,
     #[error("a policy cannot be read: {0}")]

@@ -6,10 +6,12 @@ use super::error::TrafficQueryError;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_api::egress::{EgressCheck, EgressOutcome, EgressReport, EgressRequest, OutsideTarget};
 use sealane_route::access::PolicyMode;
-use sealane_route::egress::{EgressDenial, EgressDestination, EgressPath, EgressTable, MatchedRule};
+use sealane_route::egress::{
+    EgressDenial, EgressDestination, EgressPath, EgressTable, MatchedRule, is_host_local,
+};
 use sealane_route::redact::ConfigSharing;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of verdicts in an answer.
 const MAX_CHECKS: usize = 200;
@@ -26,6 +28,11 @@ impl EgressExplainer<'_> {
         request: &EgressRequest,
         recent_callers: &[String],
     ) -> Result<EgressReport, TrafficQueryError> {
+        if let OutsideTarget::Address(address) = request.destination
+            && is_host_local(address.ip())
+        {
+            return Err(TrafficQueryError::HostLocal(address.ip()));
+        }
         if self.is_in_cluster(&request.destination) {
             return Err(TrafficQueryError::NotOutside(request.destination.host()));
         }
@@ -50,7 +57,20 @@ impl EgressExplainer<'_> {
                 )
             }),
         ];
-        Ok(EgressReport { checks, notes: notes.into_iter().flatten().collect() })
+        let notes = notes.into_iter().flatten().chain(self.invalid_policy_notes(&checks)).collect();
+        Ok(EgressReport { checks, notes })
+    }
+
+    /// An invalid policy refuses what its rules seem to allow.
+    fn invalid_policy_notes(&self, checks: &[EgressCheck]) -> Vec<String> {
+        let applied = BTreeSet::from_iter(checks.iter().flat_map(|check| &check.policies));
+        let notes = self.index.egress_policies.iter().filter_map(|(key, policy)| {
+            let error = policy.errors.first().filter(|_| applied.contains(&key.to_string()))?;
+            let cause =
+                if self.sharing == ConfigSharing::Details { format!(": {error}") } else { String::new() };
+            Some(format!("EgressPolicy {key} is invalid, so it allows nothing{cause}"))
+        });
+        notes.collect()
     }
 
     /// One verdict for each workload and set of policies, and the number of selected pods that are not meshed.

@@ -12,6 +12,7 @@ use crate::outbound::egress::dial::{connect_any, exit_port};
 use crate::outbound::exit::ExitTarget;
 use crate::outbound::test_observer::{StepFailure, TestCallObserver, TestStep};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::tls::error_text;
 use sealane_route::egress::{HostName, Via};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -94,7 +95,9 @@ async fn connect_directly(context: &ProxyContext, addresses: Vec<SocketAddr>) ->
         }
     }
     let reached = connect_any(context, &addresses).await.and_then(|stream| stream.peer_addr());
-    reached.map(|address| format!("{address} accepted it")).map_err(connection_failure)
+    reached
+        .map(|address| format!("{address} accepted it"))
+        .map_err(|error| connection_failure(error_text(&error)))
 }
 
 async fn connect_through_exit(
