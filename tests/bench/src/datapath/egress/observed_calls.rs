@@ -64,7 +64,7 @@ pub(super) async fn measure(lab: &LocalLab) -> Result<[String; 2]> {
 fn report(service: &str, part: usize) -> CallReport {
     let call = |number: usize| {
         let cluster = format!("cluster-{}", number % 10);
-        let identity = format!("spiffe://{cluster}.sealane/ns/team-{}/sa/caller-{number}", number / 20);
+        let identity = format!("spiffe://{cluster}.sealane.local/ns/team-{}/sa/caller-{number}", number / 20);
         let call = InboundCall {
             service: Some(ServiceKey { namespace: NAMESPACE.to_owned(), name: service.to_owned() }),
             port: 8080,
