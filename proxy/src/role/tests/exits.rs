@@ -102,9 +102,16 @@ impl Exits {
         let (greeting, ()) = tokio::join!(read_response(entry), proxying);
         let record = &serde_json::to_value(log.dump()).unwrap()[0];
         match greeting {
-            Ok(greeting) => format!("{greeting} through {}", record["cluster"].as_str().unwrap()),
+            Ok(greeting) => format!("{greeting} through {}", record["peer_cluster"].as_str().unwrap()),
             Err(_) => record["reason"].to_string(),
         }
+    }
+
+    async fn import_listener(&self) -> SocketAddr {
+        let (socket, address) = listener().await;
+        let import = ImportPort { service: service(), port: self.app.port() };
+        tokio::spawn(listeners::serve(Arc::clone(&self.client.context), socket, import));
+        address
     }
 
     async fn assert_refused(&self, host: &str, reason: &str) {
@@ -174,7 +181,7 @@ async fn via_uses_only_its_clusters_in_their_order_and_never_dials_directly() {
             let (mut server, _) = tokio::time::timeout(WAIT_TIMEOUT, host.accept()).await.unwrap().unwrap();
             server.read_exact(&mut received).await.unwrap();
             assert_eq!(received, bytes);
-            assert_eq!(local_calls::last_connection(context, "outbound")["cluster"], clusters[0]);
+            assert_eq!(local_calls::last_connection(context, "outbound")["peer_cluster"], clusters[0]);
         }
         context.resolver.learn_for_test("local.test", &[dialled.ip()]);
         let name = TestHost::Name(HostName::parse("local.test").unwrap());
@@ -205,14 +212,14 @@ fn a_cluster_address_must_be_allowed() {
 async fn a_client_of_the_import_itself_reaches_the_only_host() {
     let mut exits = Exits::start(echo_at_end().await).await;
     exits.configure(&exit_to("local.test"), None);
-    assert_round_trip(exits.client.outbound().await).await;
+    assert_round_trip(exits.import_listener().await).await;
 }
 
 #[tokio::test]
 async fn an_empty_connection_to_the_import_is_no_failure() {
     let mut exits = Exits { has_sessions: false, ..Exits::start(closed_address()).await };
     exits.configure(&exit_to("*.test"), None);
-    let mut stream = TcpStream::connect(exits.client.outbound().await).await.unwrap();
+    let mut stream = TcpStream::connect(exits.import_listener().await).await.unwrap();
     stream.shutdown().await.unwrap();
     assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
     assert_eq!(exits.gateways[0].connections("inbound", 1).await[0]["result"], "closed");
