@@ -105,7 +105,7 @@ impl RouteQuerySources {
             )?,
             RouteQuery::ObservedCalls(filter) => {
                 let (statuses, index) = (proxies.subscribe().borrow().clone(), index());
-                let blind_spots = calls.blind_spots(&index, statuses.values());
+                let blind_spots = calls.blind_spots(&index, statuses.values(), on_kubernetes);
                 let collector = observed::CallCollector::new(&index, &filter, on_kubernetes);
                 RouteAnswer::ObservedCalls(collector.collect(calls, &blind_spots, clock::now()))
             }

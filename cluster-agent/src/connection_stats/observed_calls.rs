@@ -160,7 +160,7 @@ mod tests {
     fn a_report_with_a_wildcard_is_dropped_and_leaves_a_blind_spot() {
         let list = with_report("*.example").observed_calls();
         assert_eq!(
-            (list.entry_count(), list.blind_spots(&ClusterIndex::default(), std::iter::empty()).len()),
+            (list.entry_count(), list.blind_spots(&ClusterIndex::default(), std::iter::empty(), true).len()),
             (0, 1)
         );
     }

@@ -4,6 +4,7 @@ use super::ObservedCalls;
 use crate::index::{ClusterIndex, PodInfo, SidecarBypass, WorkloadIdentity};
 use crate::proxy_config::ProxyStatus;
 use sealane_core::identity::SpiffeId;
+use sealane_core::name::PodKey;
 use sealane_proto::hello::FEATURE_EGRESS;
 use sealane_route::access::PortSet;
 use std::collections::BTreeSet;
@@ -16,15 +17,15 @@ pub enum BlindSpotKind {
     Overflow,
     /// A connected proxy is too old to report calls.
     OutdatedProxy,
-    /// A pod has no proxy. Only its calls through gateways are seen.
+    /// A pod has no proxy, or a sidecar only for imports.
     Unmeshed,
     /// Plaintext callers reach a pod without passing its proxy.
     PlaintextNotCaptured,
 }
 
 impl BlindSpotKind {
-    fn of_pod(pod: &PodInfo) -> Option<Self> {
-        if pod.inbound_port.is_none() {
+    fn of_pod(key: &PodKey, pod: &PodInfo, index: &ClusterIndex, on_kubernetes: bool) -> Option<Self> {
+        if !index.is_meshed(key, pod, on_kubernetes) {
             return Some(BlindSpotKind::Unmeshed);
         }
         let captures_all = pod.bypass == SidecarBypass::Nothing && pod.captures_inbound(&PortSet::All);
@@ -40,7 +41,7 @@ impl fmt::Display for BlindSpotKind {
             }
             BlindSpotKind::OutdatedProxy => "the proxy is too old to report its connections",
             BlindSpotKind::Unmeshed => {
-                "the pods have no proxy, so only their connections through gateways are seen"
+                "the pods are not meshed, so only connections through imports are seen"
             }
             BlindSpotKind::PlaintextNotCaptured => {
                 "callers without a proxy are not seen, because inbound ports are not captured"
@@ -65,6 +66,7 @@ impl ObservedCalls {
         &self,
         index: &ClusterIndex,
         proxies: impl Iterator<Item = &'a ProxyStatus>,
+        on_kubernetes: bool,
     ) -> BTreeSet<BlindSpot> {
         let overflows = self.overflows.keys().map(|workload| (BlindSpotKind::Overflow, workload.clone()));
         let outdated = proxies.filter(|proxy| proxy.lacks(FEATURE_EGRESS)).map(|proxy| {
@@ -75,7 +77,10 @@ impl ObservedCalls {
             )
         });
         let pods = index.pods.iter().filter_map(|(key, pod)| {
-            Some((BlindSpotKind::of_pod(pod)?, Some(WorkloadIdentity::of(key, pod)?)))
+            Some((
+                BlindSpotKind::of_pod(key, pod, index, on_kubernetes)?,
+                Some(WorkloadIdentity::of(key, pod)?),
+            ))
         });
         overflows.chain(outdated).chain(pods).map(|(kind, workload)| BlindSpot { kind, workload }).collect()
     }

@@ -36,7 +36,7 @@ fn host(number: usize, now: u64) -> CallRecord {
 }
 
 fn blind_spots(list: &ObservedCalls, index: &ClusterIndex) -> Vec<String> {
-    let spots = list.blind_spots(index, std::iter::empty()).into_iter();
+    let spots = list.blind_spots(index, std::iter::empty(), true).into_iter();
     spots.map(|spot| format!("{:?} {}", spot.kind, spot.workload.unwrap())).collect()
 }
 
