@@ -49,5 +49,7 @@ pub(super) async fn observe_and_enforce(
     policy::check(&client)?;
     ensure!(client.https_at(IPV6_ADDRESS.into(), "v6")?.server == IPV6_ADDRESS);
     ensure!(client.https_at(IPV6_ADDRESS.into(), "other").is_err(), "an unlisted host is reached over IPv6");
-    Ok(())
+    prints(&["explain", "other.outside.test:443", "--from=east"], "has no rule for").await?;
+    prints(&["check", "api.outside.test:443", "--from=east"], "accepted it").await?;
+    prints(&["status"], "egress-refused").await.map(drop)
 }
