@@ -427,9 +427,7 @@ impl<'a> ConnectAttempts<'a> {
         failure: ConnectFailure,
     ) {
         if self.call.test.is_none() {
-            if self.call.test.is_none() {
-                eject(context, choice, self.began, why);
-            }
+            eject(context, choice, self.began, why);
         }
         self.record_failure(choice, why, failure);
     }
