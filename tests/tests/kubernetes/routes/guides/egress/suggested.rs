@@ -122,9 +122,11 @@ pub(super) async fn enforce_under_load(environment: &Environment, client: &Outsi
         let west = suggestion(environment, "west", &["sa/web", "sa/orders"]).await?;
         let without_web = enforced(&west).replace("sa/web", "sa/nobody");
         let preview = what_if(environment, "west", &without_web).await;
-        ensure!(preview.is_err(), "what-if accepts a policy that refuses the failover: {preview:?}");
+        let is_refused = preview.as_ref().is_err_and(|error| error.to_string().contains("exit status: 7"));
+        ensure!(is_refused, "what-if accepts a policy that refuses the failover: {preview:?}");
         audit_and_enforce(environment, "east", &east).await?;
-        audit_and_enforce(environment, "west", &west).await
+        audit_and_enforce(environment, "west", &west).await?;
+        (0..100).try_for_each(|_| application.round().map(drop))
     };
     application.under_load(steps).await?;
     let stranger = pod(environment, "east", "stranger").await?.network()?;
