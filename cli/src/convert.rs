@@ -17,7 +17,7 @@ Examples:
   sealane convert -f istio/ -f services.yaml > sealane.yaml
   sealane convert --gateways -f istio/ -f services.yaml
   kubectl -n shop get svc,deploy,vs,dr -o yaml | sealane convert -f -
-  kubectl get serviceentries,sidecars -A -o yaml | sealane convert -f - -f mesh.yaml
+  kubectl get serviceentries,sidecars -A -o yaml | sealane convert --egress -f - -f mesh.yaml
   helm template shop ./shop | sealane convert -n shop -f - -o json
 
 Add the Services and Deployments to the input: selectors and ports come from them. \
@@ -50,6 +50,10 @@ pub struct ConvertArgs {
     /// Also convert Istio's Gateways and their routes. Each Gateway gets its own pods and a public load balancer.
     #[arg(long)]
     pub gateways: bool,
+    /// Also convert ServiceEntries, Sidecars and EgressNetworks to EgressPolicies. Pass those of all namespaces: the result may
+    /// refuse every other outside host in the whole cluster.
+    #[arg(long)]
+    pub egress: bool,
     /// Print the objects even if they may admit more calls than the input. Each such difference is then a warning.
     #[arg(long)]
     pub allow_wider_access: bool,
@@ -79,6 +83,7 @@ pub fn run(args: &ConvertArgs, format: OutputFormat) -> Result<ExitCode> {
         linkerd_egress_namespace: args.linkerd_egress_namespace.to_string(),
         agent_namespace: args.agent_namespace.to_string(),
         converts_gateways: args.gateways,
+        converts_egress: args.egress,
     };
     let mut conversion = convert(files, &options).map_err(|reason| anyhow!(one_line(reason)))?;
     conversion.resolve_widenings(args.allow_wider_access);

@@ -39,5 +39,7 @@ pub(crate) fn convert(output: &mut Output<'_>) {
     let configs = MeshConfig::read_all(output.inventory);
     authorization::convert(output, &ExtensionProviders::new(&configs));
     peer_authentication::convert(output);
-    egress::convert(output, &configs);
+    if output.inventory.options.converts_egress {
+        egress::convert(output, &configs);
+    }
 }

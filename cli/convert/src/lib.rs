@@ -56,6 +56,8 @@ const ACCESS_FILTERS: [&str; 5] = [".rbac", ".ext_authz", ".jwt_authn", ".oauth2
 /// The kinds that are converted only where another object refers to them.
 const REFERENCED_KINDS: [&str; 4] =
     ["MeshTLSAuthentication", "NetworkAuthentication", "HTTPRouteGroup", "TCPRoute"];
+/// The kinds that are converted only with [`Options::converts_egress`].
+const EGRESS_KINDS: [&str; 3] = ["ServiceEntry", "Sidecar", "EgressNetwork"];
 
 /// What the input does not say about the cluster.
 #[derive(Debug, Clone)]
@@ -72,6 +74,8 @@ pub struct Options {
     pub agent_namespace: String,
     /// Whether Istio's Gateways are converted. Each gets a public address.
     pub converts_gateways: bool,
+    /// Whether EgressPolicies are printed. They may apply to all namespaces, so the input must be complete.
+    pub converts_egress: bool,
 }
 
 /// How a finding affects its object.
@@ -186,7 +190,9 @@ fn convert_objects(inputs: &[InputObject], options: &Options) -> Vec<Value> {
             let cause = if is_referenced {
                 "no converted object refers to it"
             } else if input.kind == "IstioOperator" {
-                "only its extensionProviders and egress settings are read"
+                "only its extensionProviders are read, and with --egress its egress settings"
+            } else if !options.converts_egress && EGRESS_KINDS.contains(&input.kind.as_str()) {
+                "add --egress to get EgressPolicies. Without them, pods may connect to any outside host"
             } else if input.kind == "Gateway" && input.group == istio::NETWORKING {
                 "add --gateways to get a Gateway of Sealane, with its own public address"
             } else {

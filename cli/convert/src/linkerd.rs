@@ -23,5 +23,7 @@ pub(crate) fn convert(output: &mut Output<'_>) {
     annotations::convert(output, &profiles, &routed);
     authorization::convert(output);
     default_policy::convert(output);
-    egress::convert(output);
+    if output.inventory.options.converts_egress {
+        egress::convert(output);
+    }
 }

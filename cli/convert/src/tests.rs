@@ -28,6 +28,7 @@ fn options() -> Options {
         linkerd_egress_namespace: "linkerd-egress".to_owned(),
         agent_namespace: "sealane-system".to_owned(),
         converts_gateways: true,
+        converts_egress: true,
     }
 }
 

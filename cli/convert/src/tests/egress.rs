@@ -220,3 +220,11 @@ fn a_global_network_is_a_ceiling_unless_a_namespace_allows_more() {
         "ops: {mode: Enforce, rules: []}",
     ]);
 }
+
+#[test]
+fn without_the_option_egress_objects_only_give_warnings() {
+    let objects = [STRICT, "ServiceEntry a {hosts: ['a b']}", "Sidecar default {}", GLOBAL_DENY];
+    let conversion = converted_with(&objects, &Options { converts_egress: false, ..options() });
+    conversion.assert_egress(&[]).assert_findings(&["", "", ""]).assert_widenings(&[]);
+    assert!(conversion.findings.iter().all(|it| it.reason.contains("--egress")));
+}

@@ -167,7 +167,14 @@ async fn converted_objects_are_valid(lab: &LocalLab, plane: &ControlPlane) -> Re
             (root().join(format!("tests/convert/{mesh}.yaml")), lab.path().join("converted.yaml"));
         let converted = lab
             .launcher()
-            .output(&["convert", "--gateways", "--allow-wider-access", "-f", &input.to_string_lossy()])
+            .output(&[
+                "convert",
+                "--gateways",
+                "--egress",
+                "--allow-wider-access",
+                "-f",
+                &input.to_string_lossy(),
+            ])
             .await?;
         ensure!(converted.status.success(), "{mesh}: {}", String::from_utf8_lossy(&converted.stderr));
         std::fs::write(&output, converted.stdout)?;
