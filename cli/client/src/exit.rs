@@ -5,7 +5,7 @@ use std::process::ExitCode;
 /// The list of exit codes in `--help`.
 pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 usage error; 3 not found; 4 refused by the federation; 5 no server \
      reachable; 6 the servers are busy; 7 the federation has problems (`sealane status` with --wait \
-     or --fail-on), `sealane wait` timed out, or `sealane what-if` found refused connections.";
+     or --fail-on), `sealane wait` timed out, or `sealane what-if` found refused connections or had incomplete data.";
 
 /// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]

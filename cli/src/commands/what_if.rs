@@ -37,12 +37,16 @@ pub struct WhatIfArgs {
     /// Check policies only against the connections that were seen in this time, such as `7d`. Agents keep them for 30 days.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "file")]
     pub since: Option<Duration>,
+    /// Exit with 0 even if policies were checked against incomplete data, for example because an agent did not answer.
+    #[arg(long, requires = "file")]
+    pub allow_incomplete: bool,
 }
 
 /// Shows what would change.
 ///
 /// # Errors
-/// Fails if no server responds, the file is unreadable, an assumed change is invalid, or a policy would refuse a connection.
+/// Fails if no server responds, the file is unreadable, an assumed change is invalid, a policy would refuse a connection, or
+/// the observed connections are incomplete.
 pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
     let facts = args.file.as_deref().map(read).transpose()?;
     let mut query = Vec::new();
@@ -53,13 +57,23 @@ pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat)
     query.extend(args.since.map(|since| format!("since={}s", since.as_secs())));
     let answer = client.what_if(&query.join("&"), facts).await?;
     output::print(format, &answer, text)?;
-    if answer.refusals.iter().any(|refusal| refusal.verdict == AccessVerdict::Denied) {
-        return Err(CommandFailure::Unhealthy(
-            "these policies would refuse connections if they were enforced".to_owned(),
-        )
-        .into());
-    }
-    Ok(())
+    Ok(check_preview(&answer.refusals, answer.coverage.as_ref(), args.allow_incomplete)?)
+}
+
+/// Missing data must not let a pipeline pass.
+fn check_preview(
+    refusals: &[RefusedCall],
+    coverage: Option<&CallCoverage>,
+    allow_incomplete: bool,
+) -> Result<(), CommandFailure> {
+    let message = if refusals.iter().any(|refusal| refusal.verdict == AccessVerdict::Denied) {
+        "these policies would refuse connections if they were enforced"
+    } else if !allow_incomplete && coverage.is_some_and(|coverage| coverage.incomplete) {
+        "these policies may refuse connections that were not seen: to accept that, add --allow-incomplete"
+    } else {
+        return Ok(());
+    };
+    Err(CommandFailure::Unhealthy(message.to_owned()))
 }
 
 fn names(clusters: &[ClusterName]) -> String {
@@ -189,6 +203,15 @@ mod tests {
         assert_eq!(text(&answer), table);
         answer.changes.clear();
         assert_eq!(text(&answer), "nothing changes: all callers keep their current routes");
+    }
+
+    #[test]
+    fn an_incomplete_preview_fails_unless_it_is_allowed() {
+        let incomplete = CallCoverage { incomplete: true, ..CallCoverage::default() };
+        assert!(matches!(check_preview(&[], Some(&incomplete), false), Err(CommandFailure::Unhealthy(_))));
+        assert!(check_preview(&[], Some(&incomplete), true).is_ok());
+        assert!(check_preview(&[], Some(&CallCoverage::default()), false).is_ok());
+        assert!(check_preview(&[], None, false).is_ok());
     }
 
     #[test]

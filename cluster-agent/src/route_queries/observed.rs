@@ -194,7 +194,8 @@ impl<'a> CallCollector<'a> {
                 by_kind.entry(kind).or_default().push(name.unwrap_or_else(|| "any workload".to_owned()));
             }
         }
-        self.answer.incomplete = by_kind.contains_key(&BlindSpotKind::Overflow);
+        self.answer.incomplete = by_kind.contains_key(&BlindSpotKind::Overflow)
+            || by_kind.contains_key(&BlindSpotKind::OutdatedProxy);
         let gaps = by_kind
             .iter()
             .map(|(kind, names)| format!("{}: {kind}", name_list(names.iter().map(String::as_str))));

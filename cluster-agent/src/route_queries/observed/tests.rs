@@ -94,3 +94,15 @@ fn a_preview_leaves_out_what_only_other_policies_refuse() {
         "Denied 443, Denied 5432"
     );
 }
+
+#[test]
+fn an_overflow_or_an_outdated_proxy_makes_the_answer_incomplete() {
+    let (index, filter) = (index(), CallFilter::default());
+    let is_incomplete = |kind: BlindSpotKind| {
+        let blind_spots = BTreeSet::from([BlindSpot { kind, workload: None }]);
+        let collector = CallCollector::new(&index, &filter, false);
+        collector.collect(&ObservedCalls::default(), &blind_spots, Millis(5)).incomplete
+    };
+    let kinds = [BlindSpotKind::Overflow, BlindSpotKind::OutdatedProxy, BlindSpotKind::Unmeshed];
+    assert_eq!(kinds.map(is_incomplete), [true, true, false]);
+}
