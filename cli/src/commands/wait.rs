@@ -10,6 +10,7 @@ use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_core::text::one_line;
 use sealane_core::time::Revision;
+use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -83,6 +84,11 @@ pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -
         cluster: args.cluster.as_ref().map(ToString::to_string),
         ignore_clusters: args.ignore_cluster.iter().map(ToString::to_string).collect(),
     };
+    if request.manifests.as_deref().is_some_and(has_access_policy) {
+        print_progress(
+            "warning: not waiting for the file's AccessPolicies: `sealane policies` shows their status",
+        );
+    }
     let (begin, [mut pause, longest_pause], mut shown) = (Instant::now(), POLL_INTERVAL, String::new());
     let rollout = loop {
         let waited = begin.elapsed();
@@ -118,6 +124,13 @@ pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -
             Err(CommandFailure::Unhealthy(format!("timed out waiting for {}", name_checks(&rollout))).into())
         }
     }
+}
+
+/// Whether a file has an AccessPolicy, which the servers skip. They also report invalid YAML.
+fn has_access_policy(manifests: &str) -> bool {
+    let documents: Vec<Value> = serde_saphyr::from_multiple(manifests).unwrap_or_default();
+    let items = documents.iter().filter_map(|document| document["items"].as_array()).flatten();
+    documents.iter().chain(items).any(|object| object["kind"] == "AccessPolicy")
 }
 
 /// The failure for an object that does not exist, unless it may have been applied just before the wait began.
@@ -181,6 +194,13 @@ fn text(rollout: &Rollout) -> String {
 mod tests {
     use super::*;
     use sealane_api::routes::LaggingProxies;
+
+    #[test]
+    fn access_policies_are_found_in_mixed_files_and_lists() {
+        assert!(has_access_policy("kind: EgressPolicy\n---\nkind: AccessPolicy\n"));
+        assert!(has_access_policy("{kind: List, items: [{kind: AccessPolicy}]}"));
+        assert!(!has_access_policy("# no AccessPolicy is suggested\nkind: EgressPolicy\n"));
+    }
 
     #[test]
     fn the_failure_names_the_object_that_is_missing() {
