@@ -1,6 +1,7 @@
 //! Predicts the calls of one cluster's workloads: those that were seen there, and those that a failover would bring. Pure.
 //!
 //! - The caller of an import may reach every exporter that admits its cluster.
+//! - The caller of a Service port may reach every workload behind that port.
 //! - Workloads behind Services of the same name are standbys of each other. A standby will make the same outside connections, call the
 //!   same imports under its own identity, and be called by the standbys of the other's local callers.
 
@@ -29,8 +30,13 @@ pub(super) fn expected_calls(all: &FederationCalls, target: &str) -> ExpectedCal
     let mut workloads = latest_versions(&own.workloads);
     prediction.add_scaled_to_zero(own, &mut workloads);
     let (share, mut is_truncated) = (MAX_EXPECTED_CALLS / workloads.len().max(1), false);
+    let by_port = calls_by_service_port(&own.workloads);
     for entry in &mut workloads {
         let mut calls = std::mem::take(&mut entry.calls);
+        for port in &entry.ports {
+            let shared = by_port.get(&(port.service.clone(), port.port)).into_iter().flatten();
+            calls.extend(shared.map(|&call| SeenCall { port: port.app_port, ..call.clone() }));
+        }
         calls.extend(prediction.through_imports(entry));
         calls.extend(prediction.as_standby(entry));
         // A call that was seen here wins over a predicted one.
@@ -42,6 +48,20 @@ pub(super) fn expected_calls(all: &FederationCalls, target: &str) -> ExpectedCal
         entry.calls.extend(calls.into_iter().take(share));
     }
     ExpectedCalls { workloads, is_truncated }
+}
+
+/// The mTLS calls of each Service port, whichever workload the load balancer chose.
+fn calls_by_service_port(workloads: &[WorkloadCalls]) -> BTreeMap<(String, u16), Vec<&SeenCall>> {
+    let mut by_port = BTreeMap::<(String, u16), Vec<&SeenCall>>::new();
+    for entry in workloads {
+        for call in &entry.calls {
+            let Peer::Mtls { service: Some(service), .. } = &call.peer else { continue };
+            for port in entry.ports.iter().filter(|it| it.service == *service && it.app_port == call.port) {
+                by_port.entry((service.clone(), port.port)).or_default().push(call);
+            }
+        }
+    }
+    by_port
 }
 
 /// Gives the calls of a workload's former versions to its present ones.

@@ -29,6 +29,16 @@ impl<'a> DraftTarget<'a> {
         }
     }
 
+    /// Whether its labels also select a present workload that gets other policies.
+    fn overlaps(&self, other: &WorkloadCalls) -> bool {
+        let DraftTarget::Pods(labels) = self else { return false };
+        let theirs = &other.workload.labels;
+        other.is_present
+            && !labels.is_empty()
+            && labels.iter().all(|(key, value)| theirs.get(*key).map(String::as_str) == Some(*value))
+            && selector(&other.workload) != *labels
+    }
+
     /// The policy's `spec`, without rules.
     fn spec(&self) -> Value {
         match self {
@@ -81,6 +91,13 @@ impl<'a> PolicyDrafts<'a> {
         let mut drafts = PolicyDrafts { namespace, policies: Vec::new(), notes: BTreeSet::new() };
         for (target, group) in &groups {
             drafts.add(target, group);
+            if let Some(other) = workloads.iter().find(|other| target.overlaps(other)) {
+                drafts.notes.insert(format!(
+                    "{} also selects the pods with {}, so they get its rules too: narrow it",
+                    flow(&target.spec()["podSelector"]),
+                    flow(&json!(selector(&other.workload)))
+                ));
+            }
         }
         drafts
     }
@@ -106,7 +123,11 @@ impl<'a> PolicyDrafts<'a> {
         let subject = name_list(applications);
         let mut note = |text: &str| self.notes.insert(format!("{subject}: {text}"));
         let enforced = group.iter().flat_map(|entry| &entry.enforced_policies).map(String::as_str);
-        let enforced: BTreeSet<_> = enforced.filter(|policy| !policy.contains(&name)).collect();
+        let (replaced, enforced): (BTreeSet<&str>, BTreeSet<&str>) =
+            enforced.partition(|policy| policy.contains(&name));
+        if !replaced.is_empty() {
+            note("an earlier suggestion is enforced, and applying this one unchanged sets it back to Audit");
+        }
         if access.is_empty() {
             note("no AccessPolicy is suggested, because no caller with mTLS is known");
         } else if !enforced.is_empty() {

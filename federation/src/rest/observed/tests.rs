@@ -190,3 +190,27 @@ fn a_failover_is_refused_only_if_another_exporter_admits_the_caller() {
     assert_eq!(found(&["west"]), r#"shop/cart west {"east/shop/web"}"#);
     assert_eq!([found(&[]), found(&["east"]), found(&["east", "west"])], ["", "", ""]);
 }
+
+#[test]
+fn a_local_caller_is_admitted_by_every_workload_behind_its_service() {
+    let (mut all, mut canary) = (federation(), app("db", 7070, vec![]));
+    canary.workload.labels.insert("app".to_owned(), "db-canary".to_owned());
+    all.clusters.get_mut("east").unwrap().workloads.push(canary);
+    let rule = r#"- {clusters: [east], identities: ["*/ns/shop/sa/cart"], ports: [7070]}"#;
+    assert_eq!(suggested(&all, "east").last().unwrap(), rule);
+}
+
+#[test]
+fn overlapping_selectors_and_replaced_enforced_policies_are_noted() {
+    let yaml = |workloads: &[WorkloadCalls]| {
+        PolicyDrafts::new("shop", workloads).yaml("east", &federation().coverage())
+    };
+    let mut workloads = vec![app("cart", 8080, vec![inbound("web", "cart")]); 2];
+    assert!(!yaml(&workloads).contains("# Review"));
+    let objects = PolicyDrafts::new("shop", &workloads).objects();
+    workloads[0].enforced_policies.push(format!("shop/{}", objects[0]["metadata"]["name"].as_str().unwrap()));
+    workloads[1].workload.labels.insert("component".to_owned(), "admin".to_owned());
+    let text = yaml(&workloads);
+    assert!(text.contains("also selects the pods with {app: cart, component: admin}"), "{text}");
+    assert!(text.contains("back to Audit"), "{text}");
+}
