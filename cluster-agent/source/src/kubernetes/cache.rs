@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 /// The maximum number of problems with objects that are reported. Without a limit there could be one per object.
 const MAX_REPORTED_PROBLEMS: usize = 1_000;
+const EGRESS_FORBIDDEN_MESSAGE: &str = "this agent may not list EgressPolicies, so new pods can connect to any outside host: its role needs list and watch";
 
 /// The state of all watched kinds.
 #[derive(Debug)]
@@ -69,18 +70,26 @@ impl KubernetesSourceState {
     /// Applies a watch event.
     pub(super) fn on(&mut self, collection: impl Into<Collection>, event: ListWatchEvent) {
         let collection = collection.into();
+        let failure = if matches!(event, ListWatchEvent::Forbidden) {
+            self.forbidden_message(&collection)
+        } else {
+            None
+        };
         let Some(state) = self.kinds.get_mut(&collection) else { return };
-        match event {
-            // The mesh runs without these objects, but Gateways wait for them.
-            ListWatchEvent::Forbidden
-                if self.ingress_sync != IngressSync::Disabled && ingress::needs(collection.kind) =>
-            {
-                state.first_list = FirstList::Forbidden;
-                let failure = ListWatchEvent::Failed(ingress::forbidden_message(&collection));
-                state.on(collection.kind, failure, &mut self.pending);
-            }
-            event => state.on(collection.kind, event, &mut self.pending),
+        if failure.is_some() {
+            state.first_list = FirstList::Forbidden;
         }
+        state.on(collection.kind, failure.map_or(event, ListWatchEvent::Failed), &mut self.pending);
+    }
+
+    /// What to report if the agent may not list a collection; `None` if running without it does no harm.
+    fn forbidden_message(&self, collection: &Collection) -> Option<String> {
+        if collection.kind == WatchedKind::EgressPolicy {
+            return Some(EGRESS_FORBIDDEN_MESSAGE.to_owned());
+        }
+        // The mesh runs without these objects, but Gateways wait for them.
+        (self.ingress_sync != IngressSync::Disabled && ingress::needs(collection.kind))
+            .then(|| ingress::forbidden_message(collection))
     }
 
     /// How much of what Gateways need has been listed.

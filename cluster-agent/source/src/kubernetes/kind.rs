@@ -107,7 +107,7 @@ impl WatchedKind {
     /// The group version of an optional kind. The agent runs without it if it is not served, since an upgrade may precede
     /// its CRD.
     pub(super) fn optional(self) -> Option<&'static str> {
-        (self == WatchedKind::Policy).then_some("sealane.dev/v1alpha1")
+        matches!(self, WatchedKind::Policy | WatchedKind::EgressPolicy).then_some("sealane.dev/v1alpha1")
     }
 
     /// Whether the kind only adds features. The agent runs without such a kind also if it may not read it.

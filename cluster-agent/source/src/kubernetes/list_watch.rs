@@ -344,7 +344,15 @@ impl<T: SlimObject> ListWatcher<T> {
             self.was_listed = true;
             return Some(ListWatchEvent::Skipped);
         }
-        match routing::probe(&self.client, &self.paths).await {
+        let mut availability = routing::probe(&self.client, &self.paths).await;
+        // Without permission, the API server also answers 403 for a kind that does not exist.
+        if availability == Availability::Forbidden
+            && let Some(group) = T::KIND.optional()
+            && is_not_served::<T>(&self.client, group, self.path()).await
+        {
+            availability = Availability::NotServed;
+        }
+        match availability {
             Availability::At(path) => self.path = path,
             Availability::Unknown => {}
             // The agent has objects that it can no longer follow. The list reports that.
@@ -752,6 +760,37 @@ mod tests {
                 stream.next().await,
                 Some((Collection { kind: WatchedKind::Policy, .. }, ListWatchEvent::NotServed))
             ));
+        }
+    }
+
+    #[tokio::test]
+    async fn egress_policies_count_as_forbidden_only_if_their_crd_exists() {
+        for (plural, exists) in [("accesspolicies", false), ("egresspolicies", true)] {
+            let service = tower::service_fn(move |request: HttpRequest<Body>| async move {
+                let resource = serde_json::json!({
+                    "name": plural, "singularName": "", "kind": "", "namespaced": true, "verbs": ["list"],
+                });
+                let (code, body) = if request.uri().path().ends_with("/egresspolicies") {
+                    (
+                        403,
+                        serde_json::json!({"status": "Failure", "code": 403, "reason": "Forbidden", "message": "no"}),
+                    )
+                } else {
+                    (
+                        200,
+                        serde_json::json!({"groupVersion": "sealane.dev/v1alpha1", "resources": [resource]}),
+                    )
+                };
+                let body = Body::from(body.to_string().into_bytes());
+                Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
+            });
+            let (_restored, receiver) = watch::channel(0);
+            let mut stream =
+                Box::pin(follow::<partial_object::SlimEgressPolicy>(Client::new(service, "shop"), receiver));
+            match (stream.next().await.unwrap().1, exists) {
+                (ListWatchEvent::Forbidden, true) | (ListWatchEvent::NotServed, false) => {}
+                other => panic!("{other:?}"),
+            }
         }
     }
 

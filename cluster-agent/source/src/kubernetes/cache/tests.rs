@@ -95,10 +95,17 @@ fn unreadable_egress_policies_do_not_block_sync_and_do_not_count_as_none() {
         for kind in WatchedKind::ALL.into_iter().filter(|kind| *kind != WatchedKind::EgressPolicy) {
             core.on(kind, ListWatchEvent::Listed);
         }
+        let mut at_start = vec![SourceEvent::EgressPoliciesUnlisted(true), SourceEvent::Ready];
+        let mut once_listed = vec![SourceEvent::EgressPoliciesUnlisted(false)];
+        if matches!(absent, ListWatchEvent::Forbidden) {
+            let failure = ("egresspolicies.sealane.dev", EGRESS_FORBIDDEN_MESSAGE.to_owned());
+            at_start.insert(0, SourceEvent::Unavailable([failure].into()));
+            once_listed.insert(0, SourceEvent::Unavailable(UnreadableKinds::new()));
+        }
         core.on(WatchedKind::EgressPolicy, absent);
-        assert_eq!(core.drain_events(), [SourceEvent::EgressPoliciesUnlisted(true), SourceEvent::Ready]);
+        assert_eq!(core.drain_events(), at_start);
         core.on(WatchedKind::EgressPolicy, ListWatchEvent::Listed);
-        assert_eq!(core.drain_events(), [SourceEvent::EgressPoliciesUnlisted(false)]);
+        assert_eq!(core.drain_events(), once_listed);
     }
 }
 
