@@ -380,6 +380,7 @@ impl ConnectionLog {
         }
         entry.count(info, |pair| self.stats.record_bytes(pair, moved));
         self.count_outside(
+            entry,
             info,
             OutsideCounts { sent: moved.0, received: moved.1, ..OutsideCounts::default() },
         );
@@ -517,7 +518,8 @@ impl ConnectionGuard {
         self.connections.metrics.ended(self.entry.direction, info.service.as_ref(), route, verdict);
         self.connections.count_bytes(&self.entry, &info);
         if verdict != ConnectionResult::Closed && self.entry.traffic.totals().1 == 0 {
-            self.connections.count_outside(&info, OutsideCounts { failures: 1, ..OutsideCounts::default() });
+            let counts = OutsideCounts { failures: 1, ..OutsideCounts::default() };
+            self.connections.count_outside(&self.entry, &info, counts);
         }
         if let Some(application) = info.application.filter(|_| verdict == ConnectionResult::Closed) {
             lock(&self.connections.app_activity).record_close(application, now_ms());

@@ -139,12 +139,18 @@ impl CallBuffer {
         }
     }
 
-    /// Records an outside call, and adds to its counts.
-    pub(super) fn record_outside(&mut self, target: &OutsideTarget, mut counts: OutsideCounts) {
+    /// Records an outside call, and adds to its counts. A connection without a claimed name is observed only once it has carried
+    /// data: until then it may be TLS or HTTP, and a suggestion would allow its whole address.
+    pub(super) fn record_outside(
+        &mut self,
+        target: &OutsideTarget,
+        mut counts: OutsideCounts,
+        has_data: bool,
+    ) {
         let OutsideTarget { edge, address } = target;
         if edge.verdict == EgressVerdict::Refused {
             counts = OutsideCounts { connections: counts.connections, ..OutsideCounts::default() };
-        } else {
+        } else if has_data || edge.destination.protocol != OutsideProtocol::Tcp {
             let call = ObservedCall::Outside(edge.destination.clone());
             self.outside.push(CallKey { call, pod_address: None }, Some(*address));
         }

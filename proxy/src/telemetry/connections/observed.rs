@@ -9,6 +9,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 impl ConnectionRecord {
+    fn has_data(&self) -> bool {
+        self.traffic.totals() != (0, 0)
+    }
+
     /// `None` for a connection that tells nothing about the callers of an application.
     fn observed_call(&self, info: &ConnectionInfo) -> Option<CallKey> {
         if info.is_test_call || !self.established.load(Ordering::Relaxed) {
@@ -53,9 +57,14 @@ impl ConnectionLog {
     }
 
     /// Adds to the counts of a connection's outside host, if it has one.
-    pub(super) fn count_outside(&self, info: &ConnectionInfo, counts: OutsideCounts) {
+    pub(super) fn count_outside(
+        &self,
+        entry: &ConnectionRecord,
+        info: &ConnectionInfo,
+        counts: OutsideCounts,
+    ) {
         if let Some(target) = &info.outside {
-            self.calls().record_outside(target, counts);
+            self.calls().record_outside(target, counts, entry.has_data());
         }
     }
 }
@@ -84,9 +93,8 @@ impl ConnectionGuard {
     pub(crate) fn record_outside(&self, call: OutsideCall<'_>) {
         self.metrics().count_outside(call.verdict);
         let target = OutsideTarget::from(call);
-        self.connections
-            .calls()
-            .record_outside(&target, OutsideCounts { connections: 1, ..OutsideCounts::default() });
+        let counts = OutsideCounts { connections: 1, ..OutsideCounts::default() };
+        self.connections.calls().record_outside(&target, counts, self.entry.has_data());
         self.update(|info| info.outside = Some(Box::new(target)));
     }
 }

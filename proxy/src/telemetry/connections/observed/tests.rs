@@ -107,6 +107,17 @@ fn outside_connections_are_counted_and_refused_ones_are_no_observed_calls() {
 }
 
 #[test]
+fn a_connection_without_a_name_is_observed_only_once_it_has_carried_data() {
+    let log = new_log();
+    outside(&log, "", EgressVerdict::Allowed).end(ConnectionResult::Failed, "");
+    let open = outside(&log, "", EgressVerdict::Allowed);
+    let silent = report(&log, 0);
+    assert_eq!((silent.outside.edges.len(), silent.calls.len()), (1, 0));
+    open.traffic().received(1);
+    assert_eq!([5, 60, 65].map(|second: u64| report(&log, second * 1_000).calls.len()), [1, 0, 1]);
+}
+
+#[test]
 fn many_names_overflow_without_displacing_a_caller_or_a_refusal() {
     let log = new_log();
     (0..2_000).for_each(|number| drop(outside(&log, &format!("h{number}.example"), EgressVerdict::Allowed)));
