@@ -1,6 +1,7 @@
 //! Queries the pod's nameservers. Each query has its own socket and a random ID, so that a response is hard to forge.
 
 use crate::tls::client::connect;
+use futures::future::{Either, select};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use sealane_capture::resolv_conf::ResolvConf;
@@ -18,6 +19,10 @@ use tokio::time::timeout;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a query in each round over the nameservers.
 const QUERY_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
+/// How long to wait for the other address family once one has addresses. It allows one retry.
+const TIMEOUT_AFTER_ADDRESSES: Duration = Duration::from_millis(1500);
+/// How long to wait for the AAAA response once the A response has denied the name. Each search domain may take this long.
+const TIMEOUT_AFTER_NXDOMAIN: Duration = Duration::from_millis(200);
 /// The maximum number of concurrent lookups. Each has two sockets.
 const MAX_LOOKUPS: usize = 256;
 /// The maximum number of addresses that are read from one response.
@@ -79,14 +84,10 @@ impl DnsClient {
             for candidate in self.conf.candidates(name) {
                 // A search domain may make the name too long.
                 let Ok(name) = Name::from_ascii(candidate) else { continue };
-                let (v4, v6) =
-                    tokio::join!(self.query(&name, RecordType::A), self.query(&name, RecordType::AAAA));
-                if v4.is_none() || v6.is_none() {
-                    error = ResolveError::Unavailable;
-                }
-                let addresses = [v4.unwrap_or_default(), v6.unwrap_or_default()].concat();
-                if !addresses.is_empty() {
-                    return Ok(addresses);
+                match self.query_both_families(&name).await {
+                    Ok(addresses) => return Ok(addresses),
+                    Err(ResolveError::NotFound) => {}
+                    Err(failure) => error = failure,
                 }
             }
             Err(error)
@@ -94,8 +95,34 @@ impl DnsClient {
         timeout(LOOKUP_TIMEOUT, search).await.unwrap_or(Err(ResolveError::Unavailable))
     }
 
-    /// The addresses in the first answer; `None` if all nameservers fail.
-    async fn query(&self, name: &Name, kind: RecordType) -> Option<Vec<IpAddr>> {
+    /// Sends the A and the AAAA query. Some firewalls drop one type, so the first response limits the wait for the second.
+    async fn query_both_families(&self, name: &Name) -> Result<Vec<IpAddr>, ResolveError> {
+        let v4 = Box::pin(self.query(name, RecordType::A));
+        let v6 = Box::pin(self.query(name, RecordType::AAAA));
+        let (first, pending, is_v4) = match select(v4, v6).await {
+            Either::Left((first, pending)) => (first, pending, true),
+            Either::Right((first, pending)) => (first, pending, false),
+        };
+        let mut found = first.as_ref().map(addresses).unwrap_or_default();
+        let limit = match first.as_ref().map(|response| response.metadata.response_code) {
+            // Some nameservers deny an existing name in their AAAA response (RFC 4074).
+            Some(ResponseCode::NXDomain) if is_v4 => TIMEOUT_AFTER_NXDOMAIN,
+            _ if found.is_empty() => LOOKUP_TIMEOUT,
+            _ => TIMEOUT_AFTER_ADDRESSES,
+        };
+        let second = timeout(limit, pending).await;
+        if let Ok(Some(response)) = &second {
+            found.extend(addresses(response));
+        }
+        if found.is_empty() {
+            let has_failed = first.is_none() || matches!(second, Ok(None));
+            return Err(if has_failed { ResolveError::Unavailable } else { ResolveError::NotFound });
+        }
+        Ok(found)
+    }
+
+    /// The first conclusive response; `None` if all nameservers fail.
+    async fn query(&self, name: &Name, kind: RecordType) -> Option<Message> {
         let mut query = Message::new(rand::random(), MessageType::Query, OpCode::Query);
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(name.clone(), kind));
@@ -111,7 +138,7 @@ impl DnsClient {
                     )
                 {
                     self.preferred.store(at, Ordering::Relaxed);
-                    return Some(addresses(&response));
+                    return Some(response);
                 }
             }
         }

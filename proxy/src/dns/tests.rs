@@ -124,6 +124,23 @@ async fn names_resolve_as_in_the_pod() {
 }
 
 #[tokio::test]
+async fn a_name_resolves_although_aaaa_queries_are_dropped() {
+    let udp = socket().await;
+    let conf = format!("nameserver {}\nsearch one two corp", udp.local_addr().unwrap());
+    tokio::spawn(async move {
+        loop {
+            let (query, from) = receive(&udp).await;
+            let message = response(&query, ip(1));
+            if message.queries[0].query_type == RecordType::A {
+                udp.send_to(&message.to_vec().unwrap(), from).await.unwrap();
+            }
+        }
+    });
+    let resolver = Resolver::new(&conf, "", None);
+    assert_eq!(resolver.resolve(&host("db")).await.unwrap().to_vec(), [ip(1)]);
+}
+
+#[tokio::test]
 async fn the_forwarder_learns_rotating_answers_only_from_the_nameserver() {
     let (app, upstream, listener) = (socket().await, socket().await, socket().await);
     let resolver = Arc::new(Resolver::new("search corp", "", None));
