@@ -212,6 +212,9 @@ impl PolicyCheck<'_> {
             let (problem, fails) = match rule.ports.iter().find(is_missing) {
                 Some(port) => (format!("has no port {port}"), true),
                 None if absent.is_empty() => continue,
+                None if import.is_none() && !self.index.namespaces.contains_key(&service.namespace) => {
+                    (format!("is not imported: this cluster has no namespace {}", service.namespace), true)
+                }
                 None => (
                     format!("is not imported from {}", TruncatedList::from_iter(&absent)),
                     absent.len() == clusters.len(),

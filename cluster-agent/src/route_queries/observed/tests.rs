@@ -80,6 +80,15 @@ fn assumed_policies_are_checked_as_if_enforced() {
 }
 
 #[test]
+fn a_preview_names_a_policy_that_selects_nothing() {
+    for (selector, count) in [(json!({}), 0), (json!({"matchLabels": {"app": "typo"}}), 1)] {
+        let assumed = vec![policy("EgressPolicy", &json!({"podSelector": selector, "rules": []}))];
+        let notes = check(&index(), &collected(None).workloads, assumed).unwrap().notes;
+        assert_eq!(notes.iter().filter(|note| note.contains("shop/p selects no")).count(), count);
+    }
+}
+
+#[test]
 fn a_preview_leaves_out_what_only_other_policies_refuse() {
     let (mut index, closed) = (index(), policy("AccessPolicy", &json!({"rules": [{"clusters": ["west"]}]})));
     assert!(restricted_exports(&index).is_empty());

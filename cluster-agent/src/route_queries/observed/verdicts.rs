@@ -1,7 +1,9 @@
 //! Decides about described calls with the tables that proxies get, under the present policies or assumed ones. Pure.
 
 use crate::route_queries::error::TrafficQueryError;
-use sealane_agent_model::index::policy::{AccessPolicyObject, PodLabels, PodMtlsMode, header_errors};
+use sealane_agent_model::index::policy::{
+    AccessPolicyObject, PodLabels, PodMtlsMode, PodSelector, header_errors,
+};
 use sealane_agent_model::index::{ClusterIndex, IndexedEgressPolicy, IndexedPolicy};
 use sealane_api::access::AccessVerdict;
 use sealane_api::observed_calls::{
@@ -39,7 +41,7 @@ pub(in crate::route_queries) fn check(
     workloads: &[WorkloadCalls],
     assumed: Vec<Value>,
 ) -> Result<CallVerdicts, TrafficQueryError> {
-    let AssumedPolicies { index, names, mut notes } = AssumedPolicies::parse(present, assumed)?;
+    let AssumedPolicies { index, names, mut notes } = AssumedPolicies::parse(present, assumed, workloads)?;
     let mut refused = Vec::new();
     for (workload, entry) in workloads.iter().enumerate() {
         let before = WorkloadPolicies::of(present, &entry.workload)?;
@@ -70,7 +72,17 @@ struct AssumedPolicies {
 }
 
 impl AssumedPolicies {
-    fn parse(present: &ClusterIndex, objects: Vec<Value>) -> Result<Self, TrafficQueryError> {
+    fn parse(
+        present: &ClusterIndex,
+        objects: Vec<Value>,
+        workloads: &[WorkloadCalls],
+    ) -> Result<Self, TrafficQueryError> {
+        let selects_nothing = |namespace: &str, selector: &PodSelector| {
+            !workloads.iter().any(|WorkloadCalls { workload, .. }| {
+                (workload.namespace == namespace || present.is_system(namespace))
+                    && selector.selects(&PodLabels::from(workload.labels.clone()))
+            })
+        };
         let (mut access, mut egress, mut names, mut notes) =
             (Vec::new(), Vec::new(), BTreeSet::new(), Vec::new());
         for mut object in objects {
@@ -80,10 +92,11 @@ impl AssumedPolicies {
             let (is_egress, mut errors) = (object["kind"] == EGRESS_POLICY, Vec::new());
             let header_flaws = object.as_object().map(header_errors).unwrap_or_default();
             let object = AccessPolicyObject { header_flaws, ..serde_json::from_value(object)? };
-            let name;
+            let (name, is_unused);
             if is_egress {
                 let (key, policy) = IndexedEgressPolicy::reduce(object, &mut errors)?;
                 name = format!("{EGRESS_POLICY} {key}");
+                is_unused = selects_nothing(key.namespace.as_str(), &policy.selector);
                 egress.push((key, Arc::new(policy)));
             } else {
                 let (key, policy) = IndexedPolicy::reduce(object, &mut errors)?;
@@ -93,9 +106,16 @@ impl AssumedPolicies {
                         "{name} was not checked, because a Gateway's clients are not recorded"
                     ));
                 }
+                is_unused =
+                    policy.target.has_pods() && selects_nothing(key.namespace.as_str(), &policy.selector);
                 access.push((key, policy));
             }
             notes.extend(errors.iter().map(|error| format!("{name}: {error}")));
+            if is_unused {
+                notes.push(format!(
+                    "{name} selects no known workload: check its namespace and its podSelector"
+                ));
+            }
             names.insert(name);
         }
         let mut index = present.only_policies_with(access);

@@ -40,9 +40,7 @@ pub(in crate::rest) async fn preview(
     let filter = CallFilter { namespaces, max_age_ms, only_exports: false };
     let calls = collect(serving, filter, policies.keys().cloned().collect()).await?;
     for cluster in policies.keys() {
-        if calls.require(cluster)?.workloads.is_empty() {
-            preview.warnings.push(format!("in {cluster}: the namespaces of these policies have no workload"));
-        }
+        calls.require(cluster)?;
     }
     let coverage = preview.coverage.insert(calls.coverage());
     for (cluster, checked) in check(serving, calls, policies).await? {
