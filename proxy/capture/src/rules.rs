@@ -263,6 +263,10 @@ impl CaptureRules<'_> {
         messages
             .extend(listeners.into_iter().flatten().flat_map(restart_rules).map(|e| rule(RESTART_CHAIN, e)));
         messages.extend(self.dns_restart_rules(family).into_iter().map(|e| rule(RESTART_CHAIN, e)));
+        let name = "a DNS rule, which needs nft_ct and conntrack zones";
+        messages.extend(
+            self.dns_zone_rules(family).into_iter().map(|e| NftMessage { name, ..rule(RESTART_CHAIN, e) }),
+        );
         if let Some(rules) = self.udp_reject_rules(family) {
             let chain = chain(udp::UDP_CHAIN, "filter", (HOOK_OUTPUT, 0));
             messages.push(message("a filter chain", NEW_CHAIN, NLM_F_CREATE, chain));

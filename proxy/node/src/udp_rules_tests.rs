@@ -41,6 +41,22 @@ async fn a_query_reaches_the_listener_of_its_nameserver_and_is_not_refused_witho
 }
 
 #[tokio::test]
+async fn a_query_is_captured_although_the_proxy_has_used_its_source_port() {
+    in_pod(async {
+        for DnsRedirect { nameserver, listener } in rules().udp.dns {
+            let (sender, listener) = (socket().await, UdpSocket::bind(listener).await.unwrap());
+            // The namespace has only one user, which is first the proxy and then the application.
+            WorkerRules { worker_uid: 0, ..rules() }.write().unwrap();
+            sender.send_to(b"proxy", nameserver).await.unwrap();
+            rules().write().unwrap();
+            sender.send_to(b"app", nameserver).await.unwrap();
+            assert_eq!(listener.recv_from(&mut [0; 8]).await.unwrap().0, 3);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn only_udp_to_the_outside_is_rejected() {
     in_pod(async {
         let send = async |to: &str| socket().await.send_to(b"x", to).await.map_err(|error| error.kind());

@@ -10,6 +10,9 @@ pub(super) const UDP_CHAIN: &str = "udp-egress";
 const UDP: u8 = 17;
 const HTTP3_PORT: u16 = 443;
 const CT_DIRECTION: u32 = 1;
+const CT_ZONE: u32 = 17;
+const PROXY_DNS_ZONE: u16 = 1;
+const CT_DIRECTION_ORIGINAL: u8 = 0;
 const CT_DIRECTION_REPLY: u8 = 1;
 const ICMP_TYPE_AND_CODE: (u32, u32) = (0, 2);
 const ICMP_HEADER_BYTES: u32 = 8;
@@ -22,23 +25,46 @@ impl CaptureRules<'_> {
         self.udp.dns.iter().filter(move |dns| NftFamily::of(dns.nameserver.ip()) == family)
     }
 
-    /// The first outbound NAT rules. Exclusions apply to them as to TCP.
+    /// Matches the queries to a nameserver: with `CMP_EQUAL` the proxy's, and with `CMP_NOT_EQUAL` all others.
+    fn match_queries(&self, nameserver: SocketAddr, user_comparison: u32) -> Vec<NetlinkAttributes> {
+        [
+            vec![meta(META_L4_PROTOCOL), compare(CMP_EQUAL, &[UDP])],
+            vec![meta(META_SOCKET_UID), compare(user_comparison, &self.user.to_ne_bytes())],
+            match_range(NftFamily::of(nameserver.ip()), nameserver.ip(), 128),
+            match_port(nameserver.port()),
+        ]
+        .concat()
+    }
+
+    /// Exclusions apply to DNS as to TCP.
+    fn captures_nameserver(&self, to: SocketAddr) -> bool {
+        !self.excluded_ports.iter().any(|port| port.get() == to.port())
+            && !self.excluded_ranges.iter().any(|range| range.contains(to.ip()))
+    }
+
+    /// The first outbound NAT rules.
     pub(super) fn dns_rules(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
-        let is_excluded = |to: SocketAddr| {
-            self.excluded_ports.iter().any(|port| port.get() == to.port())
-                || self.excluded_ranges.iter().any(|range| range.contains(to.ip()))
-        };
         let rule = |dns: &DnsRedirect| {
-            [
-                vec![meta(META_L4_PROTOCOL), compare(CMP_EQUAL, &[UDP])],
-                vec![meta(META_SOCKET_UID), compare(CMP_NOT_EQUAL, &self.user.to_ne_bytes())],
-                match_range(family, dns.nameserver.ip(), 128),
-                match_port(dns.nameserver.port()),
-                redirect(dns.listener.port()),
-            ]
-            .concat()
+            [self.match_queries(dns.nameserver, CMP_NOT_EQUAL), redirect(dns.listener.port())].concat()
         };
-        self.dns_redirects(family).filter(|dns| !is_excluded(dns.nameserver)).map(rule).collect()
+        self.dns_redirects(family).filter(|dns| self.captures_nameserver(dns.nameserver)).map(rule).collect()
+    }
+
+    /// Rules that give the proxy's queries their own conntrack zone. Otherwise an application's query that reuses the source port
+    /// of one would match its entry, and skip the redirect. Replies stay in the default zone, and so need no rule.
+    pub(super) fn dns_zone_rules(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
+        let load = NetlinkAttributes::default()
+            .number(1, DATA_REGISTER)
+            .nested(2, &value(&PROXY_DNS_ZONE.to_ne_bytes()));
+        let set = NetlinkAttributes::default()
+            .number(2, CT_ZONE)
+            .bytes(3, &[CT_DIRECTION_ORIGINAL])
+            .number(4, DATA_REGISTER);
+        let rule = |dns: &DnsRedirect| {
+            let set_zone = vec![expression("immediate", &load), expression("ct", &set)];
+            [self.match_queries(dns.nameserver, CMP_EQUAL), set_zone].concat()
+        };
+        self.dns_redirects(family).filter(|dns| self.captures_nameserver(dns.nameserver)).map(rule).collect()
     }
 
     /// Rules that drop the ICMP error for a query while the proxy restarts, so that the client retries instead of failing.
