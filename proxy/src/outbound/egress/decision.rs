@@ -54,6 +54,10 @@ pub(crate) enum EgressError {
     #[error("{destination} is not allowed by {policies}")]
     Denied { destination: String, policies: String },
     #[error(
+        "{destination} is not allowed by {policies}: the rule for {name} needs a TLS server name, or a Host header with a relative URL. Use protocol: TCP for other clients"
+    )]
+    DeniedWithoutName { destination: SocketAddr, policies: String, name: HostName },
+    #[error(
         "{name} resolves to {address}, a loopback, link-local or cluster address that is not in the addresses of {policies}"
     )]
     InternalAddress { name: HostName, address: IpAddr, policies: String },
@@ -72,7 +76,13 @@ pub(crate) enum EgressError {
 impl EgressError {
     /// Whether the policies refuse the destination. Otherwise they allow it, but it cannot be reached.
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Denied { .. } | Self::InternalAddress { .. } | Self::NoName)
+        matches!(
+            self,
+            Self::Denied { .. }
+                | Self::DeniedWithoutName { .. }
+                | Self::InternalAddress { .. }
+                | Self::NoName
+        )
     }
 }
 
@@ -151,7 +161,14 @@ impl EgressCall {
         loop {
             let table = Arc::clone(&context.current.load().egress);
             let route = match table.decide(&self.destination()).path {
-                Err(denial) => Err(self.denied(denial)),
+                Err(denial) => Err(match self.unclaimed_allowed_name(&table) {
+                    Some(name) => EgressError::DeniedWithoutName {
+                        destination: self.dialled,
+                        policies: denial.to_string(),
+                        name: name.clone(),
+                    },
+                    None => self.denied(denial),
+                }),
                 Ok(EgressPath::Dialled) => Ok(OutsideRoute::Direct(vec![self.dialled])),
                 Ok(EgressPath::Resolved) => Box::pin(self.route_by_name(context, &table)).await,
                 Ok(EgressPath::Via(via)) => Box::pin(self.route_to_exit(context, &table, via)).await,
@@ -174,6 +191,17 @@ impl EgressCall {
             }),
             Err(error) => !error.is_refusal(),
         }
+    }
+
+    /// If the client sent no name: a name of the dialled address with which it would have been allowed.
+    fn unclaimed_allowed_name(&self, table: &EgressTable) -> Option<&HostName> {
+        if self.claimed_name.is_some() {
+            return None;
+        }
+        self.dns_names.iter().find(|&name| {
+            let named = EgressDestination { claimed_name: Some(name), ..self.destination() };
+            table.decide(&named).path.is_ok()
+        })
     }
 
     fn denied(&self, denial: EgressDenial<'_>) -> EgressError {

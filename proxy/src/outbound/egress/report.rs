@@ -39,9 +39,9 @@ impl EgressCall {
             (report.verdict, result) = (EgressVerdict::Refused, ConnectionResult::Refused);
         }
         match error {
-            EgressError::Denied { policies, .. } | EgressError::InternalAddress { policies, .. } => {
-                report.denied_by.clone_from(policies)
-            }
+            EgressError::Denied { policies, .. }
+            | EgressError::DeniedWithoutName { policies, .. }
+            | EgressError::InternalAddress { policies, .. } => report.denied_by.clone_from(policies),
             EgressError::NoExit { service, .. } => report.via = Some(service),
             EgressError::NoName | EgressError::Unresolved { .. } | EgressError::NoAddress(_) => {}
         }

@@ -66,6 +66,16 @@ async fn read_all(mut stream: TcpStream) -> Result<String, ErrorKind> {
 }
 
 #[tokio::test]
+async fn a_refusal_says_that_the_client_did_not_name_an_allowed_host() {
+    let outside = Outside::start().await;
+    let (context, to) = (&outside.mesh.caller.context, SocketAddr::from(([192, 0, 2, 7], outside.port)));
+    context.resolver.learn_for_test("api.example", &[to.ip()]);
+    let error = EgressCall::new(context, to).route(context).await.unwrap_err();
+    assert!(error.is_refusal());
+    assert!(error.to_string().contains("the rule for api.example needs a TLS server name"), "{error}");
+}
+
+#[tokio::test]
 async fn a_server_name_reaches_only_its_own_address_and_only_while_it_is_allowed() {
     let (outside, hello) = (Outside::start().await, client_hello("api.example"));
     let refused = outside.send(OTHER_IP, &client_hello("other.test")).await;
