@@ -5,8 +5,10 @@ mod listed;
 #[path = "egress/suggested.rs"]
 mod suggested;
 
-use super::start_clusters;
+use super::page::GuidePage;
+use super::{pod, start_clusters};
 use anyhow::{Context, Result};
+use sealane_core::labels::MESH_LABEL;
 use sealane_tests::clusters::command::{COMMAND_TIMEOUT, run};
 use sealane_tests::clusters::layout::{HUB, Topology};
 use sealane_tests::clusters::{Environment, in_clusters};
@@ -21,6 +23,7 @@ fn suggested_policies_survive_a_failover_and_exits_fix_the_source() {
         let client =
             OutsideClient::new(environment.plans().next().context("no cluster")?.dns(), &certificate)?;
         suggested::enforce_under_load(environment, &client).await.context("suggested policies")?;
+        follow_guide(environment).await.context("egress.md")?;
         listed::rules_and_exits(environment, &client, &certificate.pem()).await
     });
 }
@@ -41,6 +44,26 @@ async fn start_outside_hosts(environment: &Environment) -> Result<rcgen::Certifi
     }
     let start = || environment.enter().and_then(|()| outside::start(HUB.into()));
     std::thread::scope(|scope| scope.spawn(start).join().unwrap())
+}
+
+/// The guide's `cart` is a Deployment with curl.
+async fn follow_guide(environment: &Environment) -> Result<()> {
+    let container =
+        json!({"name": "app", "image": "nicolaka/netshoot:v0.15", "command": ["sleep", "infinity"]});
+    let template = json!({"metadata": {"labels": {"app": "cart", MESH_LABEL: "sidecar"}},
+        "spec": {"serviceAccountName": "cart", "terminationGracePeriodSeconds": 1, "containers": [container]}});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "cart", "namespace": "shop"},
+        "spec": {"selector": {"matchLabels": {"app": "cart"}}, "strategy": {"type": "Recreate"}, "template": template}});
+    environment.apply("east", &deployment.to_string()).await?;
+    let mut page = GuidePage::open(environment, "egress.md")?;
+    page.replace("api.bank.", "bank.")?;
+    page.replace(".example", &format!(".{ZONE}"))?;
+    page.run_through("http://").await?;
+    page.expect_failure("https://", 35).await?;
+    let cart = pod(environment, "east", "cart").await?;
+    page.replace("cart-1", cart.object()["metadata"]["name"].as_str().context("no name")?)?;
+    page.run_through("sealane check").await?;
+    page.finish()
 }
 
 /// A pod, and a ServiceAccount of its name.

@@ -38,6 +38,25 @@ impl<'a> GuidePage<'a> {
             .with_context(|| format!("the guide has no {name}"))
     }
 
+    /// Replaces a text in the guide's files and in its remaining commands, as a reader does.
+    pub(super) fn replace(&mut self, from: &str, to: &str) -> Result<()> {
+        for command in &mut self.commands {
+            *command = command.replace(from, to);
+        }
+        for file in std::fs::read_dir(&self.folder)? {
+            let path = file?.path();
+            std::fs::write(&path, std::fs::read_to_string(&path)?.replace(from, to))?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::run_through`], but a command must fail with this exit code.
+    pub(super) async fn expect_failure(&mut self, text: &str, code: u8) -> Result<()> {
+        let error = self.run_through(text).await.err().with_context(|| format!("{text} succeeds"))?;
+        ensure!(error.to_string().contains(&format!("(exit status: {code})")), error);
+        Ok(())
+    }
+
     /// Runs the next commands, up to and including the first one that contains `text`.
     pub(super) async fn run_through(&mut self, text: &str) -> Result<()> {
         loop {

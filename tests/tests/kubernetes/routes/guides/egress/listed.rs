@@ -2,6 +2,7 @@
 
 use super::super::pod;
 use super::super::workloads::{caller, deploy_in};
+use super::suggested::wait_for_suggestion;
 use super::with_account;
 use crate::clusters::POD_START_TIMEOUT;
 use anyhow::{Context, Result, ensure};
@@ -55,11 +56,7 @@ pub(super) async fn rules_and_exits(
     agents(&["wait", "--for=delete", "pod/sealane-agent-0", "--timeout=50s"]).await?;
     pods.iter().try_for_each(|pod| pod.within(|| check_rules(client))).context("without an agent")?;
     agents(&["scale", "statefulset/sealane-agent", "--replicas=1"]).await?;
-    let remembers = async || {
-        let yaml = environment.sealane("east", &["access", "suggest", "shop", "--cluster=east"]).await?;
-        Ok(yaml.contains("sa/shopper"))
-    };
-    until_true("the restarted agent has the observed calls", POD_START_TIMEOUT, remembers).await.map(drop)
+    wait_for_suggestion(environment, "east", &["sa/shopper"]).await.context("after the agent's restart")
 }
 
 fn check_rules(client: &OutsideClient) -> Result<()> {

@@ -1,12 +1,13 @@
 //! Observes an application of five services in `east`, and enforces the suggested policies. `west` has idle replicas of two services.
 
 use super::super::load::HttpConnection;
+use super::super::page::GuidePage;
 use super::super::workloads::{caller, deploy_in, server, service};
 use super::super::{import_address, pod};
 use super::with_account;
 use crate::clusters::POD_START_TIMEOUT;
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::wait::{until, until_true};
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::{Environment, PodNetwork, export};
 use sealane_tests::outside::OutsideClient;
 use serde_json::json;
@@ -118,14 +119,9 @@ pub(super) async fn enforce_under_load(environment: &Environment, client: &Outsi
     let steps = async {
         let seen =
             ["sa/shopper", "sa/web", "sa/orders", "api.outside", "files.outside", "bank.outside", "3306"];
-        let east = suggestion(environment, "east", &seen).await?;
-        let west = suggestion(environment, "west", &["sa/web", "sa/orders"]).await?;
-        let without_web = enforced(&west).replace("sa/web", "sa/nobody");
-        let preview = what_if(environment, "west", &without_web).await;
-        let is_refused = preview.as_ref().is_err_and(|error| error.to_string().contains("exit status: 7"));
-        ensure!(is_refused, "what-if accepts a policy that refuses the failover: {preview:?}");
-        audit_and_enforce(environment, "east", &east).await?;
-        audit_and_enforce(environment, "west", &west).await?;
+        wait_for_suggestion(environment, "east", &seen).await?;
+        wait_for_suggestion(environment, "west", &["sa/web", "sa/orders"]).await?;
+        follow_guide(environment).await?;
         (0..100).try_for_each(|_| application.round().map(drop))
     };
     application.under_load(steps).await?;
@@ -142,29 +138,30 @@ pub(super) async fn enforce_under_load(environment: &Environment, client: &Outsi
 }
 
 /// Waits for a suggestion that contains all these texts.
-async fn suggestion(environment: &Environment, cluster: &str, texts: &[&str]) -> Result<String> {
+pub(super) async fn wait_for_suggestion(
+    environment: &Environment,
+    cluster: &str,
+    texts: &[&str],
+) -> Result<()> {
     let suggest = async || {
         let yaml = environment.sealane("east", &["access", "suggest", "shop", "--cluster", cluster]).await?;
         ensure!(texts.iter().all(|text| yaml.contains(text)), "{yaml}");
-        eprintln!("{yaml}");
-        Ok(Some(yaml))
+        Ok(true)
     };
-    Ok(until(&format!("the suggestion for {cluster} has {texts:?}"), POD_START_TIMEOUT, suggest).await?.0)
+    until_true(&format!("the suggestion for {cluster} has {texts:?}"), POD_START_TIMEOUT, suggest)
+        .await
+        .map(drop)
 }
 
-fn enforced(yaml: &str) -> String {
-    yaml.replace("mode: Audit", "mode: Enforce")
-}
-
-async fn what_if(environment: &Environment, cluster: &str, yaml: &str) -> Result<String> {
-    environment.sealane_with_stdin("east", &["what-if", "-f", "-", "--cluster", cluster], yaml).await
-}
-
-async fn audit_and_enforce(environment: &Environment, cluster: &str, yaml: &str) -> Result<()> {
-    eprintln!("{}", what_if(environment, cluster, yaml).await?);
-    for yaml in [yaml, &enforced(yaml)] {
-        environment.apply(cluster, yaml).await?;
-        environment.sealane_with_stdin("east", &["wait", "-f", "-", "--cluster", cluster], yaml).await?;
-    }
-    Ok(())
+async fn follow_guide(environment: &Environment) -> Result<()> {
+    let mut page = GuidePage::open(environment, "suggest.md")?;
+    page.run_through("what-if").await?;
+    page.replace("sa/web", "sa/nobody")?;
+    page.expect_failure("what-if", 7).await?;
+    page.replace("sa/nobody", "sa/web")?;
+    page.run_through("sealane policies").await?;
+    let west = page.file("west.yaml")?.replace("mode: Audit", "mode: Enforce");
+    environment.apply("west", &west).await?;
+    environment.sealane_with_stdin("east", &["wait", "-f", "-", "--cluster=west"], &west).await?;
+    page.finish()
 }
