@@ -58,6 +58,8 @@ async fn follow_guide(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "egress.md")?;
     page.replace("api.bank.", "bank.")?;
     page.replace(".example", &format!(".{ZONE}"))?;
+    // The image has no root certificates.
+    page.replace("curl", "curl --insecure")?;
     page.run_through("http://").await?;
     page.expect_failure("https://", 35).await?;
     let cart = pod(environment, "east", "cart").await?;
