@@ -83,6 +83,18 @@ pub fn parent(path: &Path) -> &Path {
 /// # Errors
 /// Fails if any step fails. The temporary file is then removed.
 pub fn write(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileError> {
+    write_parts(path, std::iter::once(bytes), access)
+}
+
+/// Like [`write()`], for content that is too large to hold in memory at once.
+///
+/// # Errors
+/// Fails if any step fails.
+pub fn write_parts(
+    path: &Path,
+    parts: impl Iterator<Item = impl AsRef<[u8]>>,
+    access: FileAccess,
+) -> Result<(), FileError> {
     let directory = parent(path);
     let name = path.file_name().ok_or_else(|| FileError::NotAFile(path.to_owned()))?;
     let suffix = sealane_trust::random::<8>().map_err(|e| io_error("write", path)(io::Error::other(e)))?;
@@ -90,7 +102,7 @@ pub fn write(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileEr
     temporary_name.push(name);
     temporary_name.push(format!(".{}", data_encoding::HEXLOWER.encode(&suffix)));
     let temporary = directory.join(temporary_name);
-    let written = write_new(&temporary, bytes, access)
+    let written = write_new(&temporary, parts, access)
         .and_then(|()| std::fs::rename(&temporary, path).map_err(io_error("write", path)));
     if written.is_err() {
         // Ignore a failure to remove the temporary file: the write error is the one to report, and a leftover file is never
@@ -101,7 +113,11 @@ pub fn write(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileEr
     File::open(directory).and_then(|d| d.sync_all()).map_err(io_error("sync", directory))
 }
 
-fn write_new(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileError> {
+fn write_new(
+    path: &Path,
+    mut parts: impl Iterator<Item = impl AsRef<[u8]>>,
+    access: FileAccess,
+) -> Result<(), FileError> {
     let mode = match access {
         FileAccess::Private => 0o600,
         FileAccess::Public => 0o644,
@@ -113,7 +129,10 @@ fn write_new(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileEr
         .open(path)
         .map_err(io_error("create", path))?;
     file.set_permissions(std::fs::Permissions::from_mode(mode)).map_err(io_error("set the mode of", path))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io_error("write", path))
+    parts
+        .try_for_each(|part| file.write_all(part.as_ref()))
+        .and_then(|()| file.sync_all())
+        .map_err(io_error("write", path))
 }
 
 /// An exclusive lock on a file or a directory. Dropping it releases the lock.

@@ -111,7 +111,7 @@ impl ProxyStatsCollector {
         if !has_expired && !has_changed {
             return Ok(());
         }
-        file::write(path, &self.observed_calls().encode(), FileAccess::Private)
+        file::write_parts(path, self.observed_calls().encode(), FileAccess::Private)
             .inspect_err(|_| self.calls().has_unsaved_changes = true)
     }
 }

@@ -12,9 +12,8 @@ use sealane_proto::convert::field::{list, name, optional_name, to_list};
 const FORMAT_VERSION: u32 = 1;
 
 impl ObservedCalls {
-    /// The content of the file.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
+    /// The content of the file, one message at a time.
+    pub fn encode(&self) -> impl Iterator<Item = Vec<u8>> {
         let overflows = self.overflows.iter().map(|(workload, last)| wire::CallOverflow {
             workload: workload.as_ref().map(|workload| wire::Workload {
                 namespace: workload.namespace.to_string(),
@@ -28,8 +27,7 @@ impl ObservedCalls {
             workloads: self.workloads.len() as u64,
             overflows: overflows.collect(),
         };
-        let mut bytes = header.encode_length_delimited_to_vec();
-        for (workload, records) in self.workloads() {
+        let workloads = self.workloads().map(|(workload, records)| {
             let message = wire::WorkloadCalls {
                 namespace: workload.namespace.to_string(),
                 service_account: workload.account.as_ref().map(ToString::to_string),
@@ -41,9 +39,9 @@ impl ObservedCalls {
                 labels_unknown: workload.labels.is_unknown(),
                 calls: to_list(records),
             };
-            bytes.extend(message.encode_length_delimited_to_vec());
-        }
-        bytes
+            message.encode_length_delimited_to_vec()
+        });
+        std::iter::once(header.encode_length_delimited_to_vec()).chain(workloads)
     }
 
     /// Reads the content of the file.

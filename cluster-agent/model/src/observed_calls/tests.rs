@@ -83,7 +83,8 @@ fn a_sidecar_reports_only_for_its_own_workload_also_after_its_pod_is_deleted() {
     ];
     assert_eq!(entries(&list), expected.map(|call| (workload("cart", "cart"), call)));
     assert_eq!(blind_spots(&list, &index), ["Overflow shop/cart", "Unmeshed shop/cart"]);
-    assert_eq!(ObservedCalls::decode(&list.encode()), Ok(list));
+    let bytes = Vec::from_iter(list.encode()).concat();
+    assert_eq!(ObservedCalls::decode(&bytes), Ok(list));
 }
 
 #[test]
@@ -151,7 +152,7 @@ fn a_truncated_file_or_another_version_is_refused() {
     let mut list = ObservedCalls::new(NOW);
     list.record(&workload("cart", "cart"), CallRecord::new(from_web(), None, NOW));
     list.record(&workload("web", "web"), host(1, 2));
-    let mut bytes = list.encode();
+    let mut bytes = Vec::from_iter(list.encode()).concat();
     assert_eq!(ObservedCalls::decode(&bytes), Ok(list));
     assert!((0..bytes.len()).all(|length| ObservedCalls::decode(&bytes[..length]).is_err()));
     bytes[2] += 1;
