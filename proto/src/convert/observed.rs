@@ -40,7 +40,10 @@ impl Wire for OutsideDestination {
                 OutsideHost::Name(m.host.into())
             }
             Err(_) => {
-                return Err(InvalidMessage::new("host", "must be an IP address, or a DNS name in lower case"));
+                return Err(InvalidMessage::new(
+                    "host",
+                    "must be an IP address, or a DNS name in lower case",
+                ));
             }
         };
         Ok(OutsideDestination {
