@@ -4,7 +4,7 @@
 //! any one rule. A layer with enforced policies ignores its audit policies. A matching rule with an exit wins over one without, and the
 //! ceiling's exit wins over the namespace's.
 
-use super::destination::EgressDestination;
+use super::destination::{EgressDestination, HostName};
 use super::policy::{EgressPolicy, EgressRule, Via};
 use crate::access::PolicyMode;
 use crate::hostname::{HostMap, HostPattern};
@@ -122,9 +122,23 @@ impl EgressTable {
     /// Whether the `addresses` of each enforced layer allow an address. Only then may a name lead to a host-local or cluster address.
     #[must_use]
     pub fn allows_address(&self, to: SocketAddr) -> bool {
+        self.address_denial(to).is_none()
+    }
+
+    /// The enforced policies whose `addresses` do not allow an address.
+    #[must_use]
+    pub fn address_denial(&self, to: SocketAddr) -> Option<EgressDenial<'_>> {
         let unnamed =
             EgressDestination { address: Some(to.ip()), port: to.port(), claimed_name: None, dns_names: &[] };
-        self.decide(&unnamed).path.is_ok()
+        self.decide(&unnamed).path.err()
+    }
+
+    /// Whether a name matches one of [`Self::tcp_hosts`].
+    #[must_use]
+    pub fn is_tcp_host(&self, name: &HostName, port: u16) -> bool {
+        self.layers
+            .iter()
+            .any(|layer| layer.host_rules(name.as_str(), true).any(|at| layer.rule(at).has_port(port)))
     }
 
     /// The hosts of the `protocol: TCP` rules for a port, in either mode.

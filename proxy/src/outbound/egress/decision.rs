@@ -123,10 +123,7 @@ impl EgressCall {
     /// Asks DNS which hosts of the port's `protocol: TCP` rules have the dialled address, unless one of them is known to.
     pub(crate) async fn resolve_tcp_hosts(&mut self, context: &ProxyContext) {
         let (snapshot, address, port) = (context.current.load(), self.dialled.ip(), self.dialled.port());
-        let is_known = snapshot
-            .egress
-            .tcp_hosts(port)
-            .any(|host| self.dns_names.iter().any(|name| host.matches(name.as_str())));
+        let is_known = self.dns_names.iter().any(|name| snapshot.egress.is_tcp_host(name, port));
         if is_known || is_host_local(address) {
             return;
         }
@@ -229,11 +226,10 @@ impl EgressCall {
         for address in addresses.into_iter().take(MAX_ADDRESSES) {
             let to = SocketAddr::new(address.to_canonical(), dialled.port());
             let call = EgressCall { claimed_name: Some(name.clone()), ..EgressCall::new(context, to) };
-            let unnamed = EgressDestination { claimed_name: None, dns_names: &[], ..call.destination() };
-            match (table.decide(&call.destination()).path, table.decide(&unnamed).path) {
+            match (table.decide(&call.destination()).path, table.address_denial(to)) {
                 (Err(denial), _) => error = call.denied(denial),
                 (Ok(EgressPath::Via(_)), _) => {}
-                (Ok(_), Err(denial)) if !is_outside(context, to).await => {
+                (Ok(_), Some(denial)) if !is_outside(context, to).await => {
                     error = EgressError::InternalAddress {
                         name: name.clone(),
                         address,

@@ -1,5 +1,4 @@
 use super::*;
-use crate::egress::HostName;
 use sealane_core::name::ServiceKey;
 
 const UNNAMED: EgressDestination<'static> = EgressDestination {
@@ -74,6 +73,11 @@ fn a_tcp_rule_believes_only_dns_and_waits_for_no_bytes() {
     assert_eq!(table.decide(&resolved).path, Ok(EgressPath::Dialled));
     assert!(!table.needs_name(&resolved));
     assert_eq!((table.tcp_hosts(443).count(), table.tcp_hosts(80).count()), (1, 0));
+    for (name, port, expected) in
+        [("db.example", 443, true), ("db.example", 80, false), ("bank.example", 443, false)]
+    {
+        assert_eq!(table.is_tcp_host(&HostName::parse(name).unwrap(), port), expected, "{name}:{port}");
+    }
 }
 
 #[test]
