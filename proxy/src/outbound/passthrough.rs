@@ -42,19 +42,18 @@ pub(super) async fn forward_or_reject(
     to: SocketAddr,
     reason: UnroutedReason,
 ) {
-    let is_refused = !allows_passthrough(&context.current.load(), reason);
+    let snapshot = context.current.load();
+    let is_refused = !allows_passthrough(&snapshot, reason);
     let is_egress = match reason {
         UnroutedReason::OwnPod | UnroutedReason::OutsideMesh => false,
         UnroutedReason::OutsideCluster => true,
-        UnroutedReason::LookupFailed(_) => context.current.load().egress.is_enforced(),
+        UnroutedReason::LookupFailed(_) => snapshot.egress.is_enforced(),
     };
     if let UnroutedReason::LookupFailed(error) = reason {
-        context.metrics.unresolved_calls.record(
-            to,
-            error,
-            is_refused || !context.current.load().egress.allows_address(to),
-        );
+        context.metrics.unresolved_calls.record(to, error, is_refused || !snapshot.egress.allows_address(to));
     }
+    // A long connection must not keep an outdated configuration in memory.
+    drop(snapshot);
     if is_refused {
         context.metrics.rejected(RejectReason::UnresolvedDestination);
         return reset_on_drop(&stream);
