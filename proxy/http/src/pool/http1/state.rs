@@ -40,8 +40,8 @@ const INITIAL_EXCHANGE_TIME: Duration = Duration::from_millis(100);
 const MAX_EXCHANGE_TIME: Duration = Duration::from_millis(500);
 /// How long the pool remembers a queued connection, or an unannounced close.
 const OBSERVATION_TTL: Duration = Duration::from_secs(2);
-/// Checkouts that follow each other within this time form a burst.
-const MAX_BURST_GAP: Duration = Duration::from_micros(100);
+/// A checkout belongs to a burst if the previous one was less than this long ago. An ingress batches the writes of such requests.
+const MAX_BURST_CHECKOUT_INTERVAL: Duration = Duration::from_micros(100);
 
 /// What the pool needs to know about a client connection.
 #[derive(Debug, Clone, Copy)]
@@ -171,7 +171,7 @@ impl<S> Default for PoolState<S> {
 impl<S> PoolState<S> {
     /// Notes a checkout, and returns whether it continues a burst.
     pub(super) fn on_checkout(&mut self, now: Instant) -> bool {
-        self.last_checkout.replace(now).is_some_and(|last| now < last + MAX_BURST_GAP)
+        self.last_checkout.replace(now).is_some_and(|last| now < last + MAX_BURST_CHECKOUT_INTERVAL)
     }
 
     /// Takes the most recently used connection that a request may use. One that another client needs is the last choice.
