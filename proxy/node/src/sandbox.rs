@@ -13,8 +13,12 @@ use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+
+/// How long [`SandboxFinder::processes`] reuses a scan. For a new pod, that is the scan that has just found its sandbox.
+const PROCESS_LIST_TTL: Duration = Duration::from_millis(250);
 
 /// The network namespace of a running pod.
 #[derive(Debug)]
@@ -52,9 +56,13 @@ impl SandboxFinder {
     }
 
     async fn scan(&self) -> Result<Arc<PodProcesses>> {
+        self.scan_if_older_than(Duration::ZERO).await
+    }
+
+    async fn scan_if_older_than(&self, max_age: Duration) -> Result<Arc<PodProcesses>> {
         let requested = Instant::now();
         let mut last_scan = self.last_scan.lock().await;
-        if let Some((_, processes)) = last_scan.as_ref().filter(|(began, _)| *began >= requested) {
+        if let Some((_, processes)) = last_scan.as_ref().filter(|(began, _)| *began + max_age >= requested) {
             return Ok(Arc::clone(processes));
         }
         let began = Instant::now();
@@ -112,7 +120,7 @@ impl SandboxFinder {
 
     /// The pod's processes in its sandbox, the oldest first.
     pub(crate) async fn processes(&self, sandbox: &Sandbox, uid: &str) -> Result<Vec<u32>> {
-        let processes = self.scan().await?;
+        let processes = self.scan_if_older_than(PROCESS_LIST_TTL).await?;
         let all = self.namespaces(processes.get(uid).map_or(&[][..], Vec::as_slice));
         Ok(all
             .filter(|found| found.network.inode == sandbox.network.inode)
@@ -213,6 +221,15 @@ mod tests {
     use super::*;
 
     const UID: &str = "0f8c1b2a-3d4e-4f50-8a61-7b8c9d0e1f23";
+
+    #[tokio::test]
+    async fn a_scan_is_reused_only_up_to_the_given_age() {
+        let finder = SandboxFinder { node_inode: 0, last_scan: Mutex::default() };
+        let first = finder.scan().await.unwrap();
+        let reused = finder.scan_if_older_than(Duration::from_secs(1000)).await.unwrap();
+        assert!(Arc::ptr_eq(&first, &reused));
+        assert!(!Arc::ptr_eq(&first, &finder.scan().await.unwrap()));
+    }
 
     #[test]
     fn the_outermost_pod_of_a_cgroup_path_counts() {
