@@ -40,6 +40,11 @@ pub mod fuzz {
         crate::tls::client_hello::check::check(bytes);
     }
 
+    /// Parses the CONNECT request to an exit, and its response.
+    pub fn exit_connect(bytes: &[u8]) {
+        crate::session::exit_connect::check::check(bytes);
+    }
+
     /// Parses a PROXY protocol header.
     pub fn proxy_header(bytes: &[u8]) {
         crate::listen::proxy_protocol::check::check(bytes);

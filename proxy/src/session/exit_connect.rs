@@ -2,6 +2,9 @@
 //!
 //! Invariant: none of the client's bytes is sent before the response, so every failure can be retried at another exit.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod check;
+
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use http::StatusCode;
@@ -98,6 +101,22 @@ async fn read_head<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn valid_and_corrupted_heads_keep_the_invariants(
+            line in "CONNECT [a-cA-C1.]{1,6}:[0-9]{1,5} HTTP/1\\.1|HTTP/1\\.1 [0-9]{3} [a é\\x1b\r]{0,8}",
+            rest in "(\r\nHost: a|\r\nX: x{4040,4100}|\n)?\r\n\r\n[a\r\n]{0,6}",
+            corruption in any::<Option<(prop::sample::Index, u8)>>(),
+        ) {
+            let mut bytes = [line, rest].concat().into_bytes();
+            if let Some((index, byte)) = corruption {
+                *index.get_mut(&mut bytes) = byte;
+            }
+            check::check(&bytes);
+        }
+    }
 
     #[tokio::test]
     async fn a_request_is_bounded_names_a_host_and_leaves_later_bytes() {
