@@ -26,13 +26,15 @@ use sealane_http::ClientProtocol;
 use sealane_route::egress::Via;
 use sniff::{FirstBytes, SniffedName};
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long a client may take to name its host. Pools connect long before they send.
@@ -52,7 +54,8 @@ struct EgressConnection<'a> {
 /// Serves a captured connection to the outside address `to`.
 pub(super) async fn serve(context: &Arc<ProxyContext>, client: TcpStream, from: SocketAddr, to: SocketAddr) {
     let policy_changes = context.current.egress_changes();
-    let connection = EgressConnection { context, from, call: EgressCall::new(context, to), policy_changes };
+    let mut connection =
+        EgressConnection { context, from, call: EgressCall::new(context, to), policy_changes };
     if context.current.load().egress.is_enforced() {
         // Box the future, so that a pod without a policy does not need its memory.
         Box::pin(connection.enforce(client)).await;
@@ -109,47 +112,40 @@ impl EgressConnection<'_> {
     }
 
     /// Connects to the dialled address at once, and reports the connection when its name is known.
-    async fn forward_unchanged(mut self, client: TcpStream) {
+    async fn forward_unchanged(&mut self, client: TcpStream) {
         let (context, to) = (self.context, self.call.dialled);
         let connection = context.connections.begin(TrafficDirection::Passthrough, None, self.from);
-        let (found, name) = oneshot::channel();
-        let observer = sniff::observer(&context.http_limits, found);
-        let result = {
-            let mut forwarding = pin!(splice_plain(
-                context,
-                client,
-                to,
-                &connection,
-                || connect_original(context, to),
-                observer
-            ));
-            let ended = {
-                let mut recording = pin!(self.record_when_named(name, &connection));
-                let ended = until(&mut forwarding, &mut recording).await;
-                if ended.is_ok() {
-                    recording.await;
-                }
-                ended
-            };
-            let Ok(result) = match ended {
-                Ok(result) => Ok(result),
-                Err(()) => {
-                    until(forwarding, self.apply_policy_changes(None, connection.outside_handle())).await
-                }
-            };
-            result
+        let (sniffed, mut is_recorded) = (OnceLock::new(), false);
+        let Ok(result) = {
+            let observer = sniff::observer(&context.http_limits, &sniffed);
+            let connect = move || connect_original(context, to);
+            let mut forwarding = pin!(splice_plain(context, client, to, &connection, connect, observer));
+            // Only a poll of `forwarding` sets the name, so the name needs no wakeup of its own.
+            let end_or_name = poll_fn(|cx| match forwarding.as_mut().poll(cx) {
+                Poll::Pending if sniffed.get().is_some() => Poll::Ready(None),
+                polled => polled.map(Some),
+            });
+            let ended = until(end_or_name, timeout(NAME_TIMEOUT, self.wait_refused_without_name())).await;
+            if let Ok(Some(result)) = ended {
+                Ok(result)
+            } else {
+                let monitoring = async {
+                    self.record_sniffed(sniffed.get(), &connection).await;
+                    is_recorded = true;
+                    self.apply_policy_changes(None, connection.outside_handle()).await
+                };
+                until(forwarding, monitoring).await
+            }
         };
+        if !is_recorded {
+            self.record_sniffed(sniffed.get(), &connection).await;
+        }
         record_end(connection, &result);
     }
 
-    async fn record_when_named(
-        &mut self,
-        name: oneshot::Receiver<SniffedName>,
-        connection: &ConnectionGuard,
-    ) {
-        let sniffed = timeout(NAME_TIMEOUT, until(name, self.wait_refused_without_name())).await;
-        if let Ok(Ok(Ok(SniffedName { name, protocol }))) = sniffed {
-            (self.call.claimed_name, self.call.named_by) = (name, protocol);
+    async fn record_sniffed(&mut self, sniffed: Option<&SniffedName>, connection: &ConnectionGuard) {
+        if let Some(SniffedName { name, protocol }) = sniffed {
+            (self.call.claimed_name, self.call.named_by) = (name.clone(), *protocol);
         }
         self.call.resolve_tcp_hosts(self.context).await;
         self.call.record(self.context, connection, None);

@@ -148,15 +148,19 @@ impl CallBuffer {
         has_data: bool,
     ) {
         let OutsideTarget { edge, address } = target;
+        let sum = self.traffic.edges.get_mut(edge);
+        // A call with a claimed name is already queued if its edge has counts.
+        let must_queue =
+            if edge.destination.protocol == OutsideProtocol::Tcp { has_data } else { sum.is_none() };
         if edge.verdict == EgressVerdict::Refused {
             counts = OutsideCounts { connections: counts.connections, ..OutsideCounts::default() };
-        } else if has_data || edge.destination.protocol != OutsideProtocol::Tcp {
+        } else if must_queue {
             let call = ObservedCall::Outside(edge.destination.clone());
             self.outside.push(CallKey { call, pod_address: None }, Some(*address));
         }
         // Half of the room is reserved for the destinations that violate a policy.
         let limit = MAX_OUTSIDE_EDGES / if edge.verdict == EgressVerdict::Allowed { 2 } else { 1 };
-        if let Some(sum) = self.traffic.edges.get_mut(edge) {
+        if let Some(sum) = sum {
             sum.add(&counts);
         } else if self.traffic.edges.len() < limit {
             self.traffic.edges.insert(edge.clone(), counts);

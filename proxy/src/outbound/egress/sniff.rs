@@ -5,10 +5,10 @@ use sealane_core::diagnostics::outside::OutsideProtocol;
 use sealane_http::{ClientProtocol, Limits, first_origin_name, read_protocol};
 use sealane_route::egress::HostName;
 use std::io;
+use std::sync::OnceLock;
 use std::task::Poll;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
 
 /// What was read from a client, and must still be forwarded.
 pub(super) struct FirstBytes {
@@ -37,11 +37,11 @@ pub(super) async fn read(client: &mut TcpStream) -> io::Result<FirstBytes> {
     }
 }
 
-/// Looks at bytes as they pass, and sends the name once. It copies them only if the first read is not enough.
-pub(super) fn observer(limits: &Limits, found: oneshot::Sender<SniffedName>) -> impl FnMut(&[u8]) + Send {
-    let mut state = Some((found, Vec::new()));
+/// Looks at bytes as they pass, until it has set `found`. It copies them only if the first read is not enough.
+pub(super) fn observer(limits: &Limits, found: &OnceLock<SniffedName>) -> impl FnMut(&[u8]) + Send {
+    let mut incomplete = Some(Vec::new());
     move |chunk: &[u8]| {
-        let Some((found, mut earlier)) = state.take() else { return };
+        let Some(mut earlier) = incomplete.take() else { return };
         let bytes = if earlier.is_empty() {
             chunk
         } else {
@@ -53,9 +53,9 @@ pub(super) fn observer(limits: &Limits, found: oneshot::Sender<SniffedName>) -> 
             name => (name.map(Result::unwrap_or_default), OutsideProtocol::Tls),
         };
         match name {
-            // The receiver is gone if the name comes too late.
-            Poll::Ready(name) => drop(found.send(SniffedName { name, protocol })),
-            Poll::Pending => state = (bytes.len() < MAX_HELLO_SIZE).then(|| (found, bytes.to_vec())),
+            Poll::Ready(name) => drop(found.set(SniffedName { name, protocol })),
+            Poll::Pending if bytes.len() < MAX_HELLO_SIZE => incomplete = Some(bytes.to_vec()),
+            Poll::Pending => drop(found.set(SniffedName { name: None, protocol })),
         }
     }
 }
