@@ -5,6 +5,7 @@
 mod blind_spots;
 mod encoding;
 mod eviction;
+mod interner;
 #[cfg(test)]
 mod tests;
 mod workload;
@@ -15,8 +16,8 @@ pub use workload::{CallReporter, ObservedWorkload};
 
 use crate::index::WorkloadIdentity;
 use eviction::ListSize;
+use interner::IdentityInterner;
 use sealane_core::intern::share_if_equal;
-use sealane_core::name::Namespace;
 use sealane_core::time::Millis;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +34,11 @@ pub const MAX_CALLS_PER_WORKLOAD: usize = 10_000;
 pub struct ObservedCalls {
     started: Millis,
     /// Each list is sorted by call, and not empty. A map would need twice the memory.
-    workloads: BTreeMap<ObservedWorkload, Arc<Vec<CallRecord>>>,
+    ///
+    /// Each record is allocated separately. Large lists of inline records would fragment the heap as they grow, and a report
+    /// would copy all the records of its workload while a clone is being saved.
+    workloads: BTreeMap<ObservedWorkload, Arc<Vec<Arc<CallRecord>>>>,
+    identities: Arc<IdentityInterner>,
     /// When calls of a workload were last dropped. `None` stands for any workload.
     overflows: BTreeMap<Option<WorkloadIdentity>, Millis>,
     size: ListSize,
@@ -59,16 +64,8 @@ impl ObservedCalls {
     }
 
     /// The workloads and their calls, both sorted.
-    pub fn workloads(&self) -> impl Iterator<Item = (&ObservedWorkload, &[CallRecord])> {
+    pub fn workloads(&self) -> impl Iterator<Item = (&ObservedWorkload, &[Arc<CallRecord>])> {
         self.workloads.iter().map(|(workload, records)| (workload, records.as_slice()))
-    }
-
-    /// Like [`Self::workloads`], for one namespace.
-    pub fn in_namespace(
-        &self,
-        namespace: &Namespace,
-    ) -> impl Iterator<Item = (&ObservedWorkload, &[CallRecord])> {
-        self.workloads().filter(move |(workload, _)| workload.namespace == *namespace)
     }
 
     /// Adds a call, or extends the time in which it was seen.
@@ -77,7 +74,7 @@ impl ObservedCalls {
         let now = record.last_seen;
         match records.binary_search_by(|known| known.call.cmp(&record.call)) {
             Ok(at) => {
-                let known = &mut records[at];
+                let known = Arc::make_mut(&mut records[at]);
                 (known.last_seen, known.address) = (known.last_seen.max(now), record.address);
             }
             Err(at) => {
@@ -85,13 +82,11 @@ impl ObservedCalls {
                 if records.is_empty() {
                     self.size.add(ListSize::of_workload(workload));
                 }
+                Arc::make_mut(&mut self.identities).intern(&mut record.call);
                 for neighbour in records.iter().skip(at.saturating_sub(1)).take(2) {
                     share_names(&mut record.call, &neighbour.call);
                 }
-                if records.len() == records.capacity() {
-                    records.reserve_exact(1 + records.len() / 8);
-                }
-                records.insert(at, record);
+                records.insert(at, Arc::new(record));
                 if records.len() > MAX_CALLS_PER_WORKLOAD {
                     self.evict_from(std::slice::from_ref(workload), now);
                 }
@@ -103,10 +98,14 @@ impl ObservedCalls {
 
 /// Lets neighbours in a sorted list store their common names once.
 fn share_names(call: &mut ObservedCall, neighbour: &ObservedCall) {
-    use ObservedCall::{Import, Inbound};
-    match (call, neighbour) {
-        (Inbound { service, .. }, Inbound { service: known, .. }) => share_if_equal(service, known),
-        (Import { identity, .. }, Import { identity: known, .. }) => share_if_equal(identity, known),
-        _ => {}
+    use ObservedCall::Inbound;
+    use ObservedCaller::Mtls;
+    if let Inbound { service, caller, .. } = call
+        && let Inbound { service: known_service, caller: known_caller, .. } = neighbour
+    {
+        share_if_equal(service, known_service);
+        if let (Mtls { cluster, .. }, Mtls { cluster: known, .. }) = (caller, known_caller) {
+            share_if_equal(cluster, known);
+        }
     }
 }

@@ -20,6 +20,7 @@ use sealane_core::text::name_list;
 use sealane_core::time::Millis;
 use sealane_route::access::PolicyMode;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use verdicts::WorkloadPolicies;
 
 /// The exports of which an enforced AccessPolicy selects an endpoint.
@@ -69,7 +70,8 @@ impl<'a> CallCollector<'a> {
         let oldest = self.filter.max_age_ms.map_or(0, |age| now.0.saturating_sub(age));
         self.answer.since_ms = calls.window_start(now).0.max(oldest);
         for (workload, records) in calls.workloads() {
-            self.add_records(workload, records.iter().filter(|record| record.last_seen.0 >= oldest));
+            let recent = records.iter().filter(|record| record.last_seen.0 >= oldest);
+            self.add_records(workload, recent.map(Arc::as_ref));
         }
         self.add_gaps(blind_spots);
         let (mut answer, mut budget) = (self.answer, MessageBudget::default());

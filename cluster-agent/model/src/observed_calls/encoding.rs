@@ -8,6 +8,7 @@ use sealane_core::time::Millis;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::InvalidMessage;
 use sealane_proto::convert::field::{list, name, optional_name, to_list};
+use std::sync::Arc;
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -37,7 +38,7 @@ impl ObservedCalls {
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
                     .collect(),
                 labels_unknown: workload.labels.is_unknown(),
-                calls: to_list(records),
+                calls: to_list::<CallRecord>(records.iter().map(Arc::as_ref)),
             };
             message.encode_length_delimited_to_vec()
         });

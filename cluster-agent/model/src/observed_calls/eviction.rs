@@ -3,6 +3,7 @@
 //! A full list evicts from the ServiceAccount that uses the most memory, whatever labels its pods have. It evicts the kind of call that
 //! this account has most of, so that outside hosts do not displace callers. Calls that were seen only once go first, then the oldest.
 
+use super::interner::identity_bytes;
 use super::{
     CallRecord, MAX_OBSERVED_CALLS, OBSERVED_CALL_TTL_MS, ObservedCall, ObservedCaller, ObservedCalls,
     ObservedWorkload,
@@ -16,6 +17,8 @@ use std::sync::Arc;
 
 /// The limit on the estimated memory of the list.
 const MAX_BYTES: usize = 19 << 20;
+/// The memory of a record with its two reference counts, and of its pointer in a list that is at least half full.
+const RECORD_BYTES: usize = size_of::<CallRecord>() + 4 * size_of::<usize>();
 /// The memory of an allocated text beyond its length.
 const TEXT_OVERHEAD_BYTES: usize = 32;
 /// The memory of a workload without its labels and calls.
@@ -29,23 +32,26 @@ const EVICTED_PERCENT: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ListSize {
     pub(super) entries: usize,
-    /// An estimate of the memory.
+    /// An estimate of the memory, without the interned identities.
     bytes: usize,
 }
 
 impl ListSize {
     pub(super) fn of_record(record: &CallRecord) -> Self {
         let unshared = match &record.call {
-            ObservedCall::Inbound { caller: ObservedCaller::Mtls { identity, .. }, .. } => identity.path(),
             ObservedCall::Inbound { caller: ObservedCaller::PlaintextPod { account, .. }, .. } => {
-                account.as_str()
+                Some(account.as_str())
             }
-            ObservedCall::Import { service, .. } => service.name.as_str(),
-            ObservedCall::Outside(OutsideDestination { host: OutsideHost::Name(name), .. }) => name.as_str(),
-            ObservedCall::Inbound { .. } | ObservedCall::Outside(_) => "",
+            ObservedCall::Import { service, .. } => Some(service.name.as_str()),
+            ObservedCall::Outside(OutsideDestination { host: OutsideHost::Name(name), .. }) => {
+                Some(name.as_str())
+            }
+            ObservedCall::Inbound { .. } | ObservedCall::Outside(_) => None,
         };
-        // A workload's list has up to an eighth of spare capacity.
-        ListSize { entries: 1, bytes: size_of::<CallRecord>() * 9 / 8 + TEXT_OVERHEAD_BYTES + unshared.len() }
+        ListSize {
+            entries: 1,
+            bytes: RECORD_BYTES + unshared.map_or(0, |text| TEXT_OVERHEAD_BYTES + text.len()),
+        }
     }
 
     pub(super) fn of_workload(workload: &ObservedWorkload) -> Self {
@@ -62,10 +68,6 @@ impl ListSize {
     fn subtract(&mut self, other: Self) {
         self.entries -= other.entries;
         self.bytes -= other.bytes;
-    }
-
-    fn exceeds_percent(self, percent: usize) -> bool {
-        self.entries > MAX_OBSERVED_CALLS / 100 * percent || self.bytes > MAX_BYTES / 100 * percent
     }
 }
 
@@ -96,14 +98,19 @@ impl ObservedCalls {
         self.overflows.insert(workload.filter(|_| has_room), now);
     }
 
+    fn exceeds_percent(&self, percent: usize) -> bool {
+        self.size.entries > MAX_OBSERVED_CALLS / 100 * percent
+            || self.size.bytes + self.identities.bytes() > MAX_BYTES / 100 * percent
+    }
+
     pub(super) fn evict_if_full(&mut self, now: Millis) {
-        if !self.size.exceeds_percent(100) {
+        if !self.exceeds_percent(100) {
             return;
         }
         let workloads: Vec<_> = self.workloads.keys().cloned().collect();
         let accounts = workloads.chunk_by(|a, b| a.namespace == b.namespace && a.account == b.account);
         let mut largest: BinaryHeap<_> = accounts.map(|account| (self.bytes_of(account), account)).collect();
-        while self.size.exceeds_percent(100 - EVICTED_PERCENT)
+        while self.exceeds_percent(100 - EVICTED_PERCENT)
             && let Some((_, account)) = largest.pop()
         {
             self.evict_from(account, now);
@@ -136,20 +143,23 @@ impl ObservedCalls {
         workloads
             .iter()
             .filter_map(|workload| self.workloads.get(workload))
-            .flat_map(|records| records.iter())
+            .flat_map(|records| records.iter().map(Arc::as_ref))
     }
 
+    /// The memory that the workloads would use if they shared no identity.
     fn bytes_of(&self, workloads: &[ObservedWorkload]) -> usize {
         let listed = workloads.iter().filter(|workload| self.workloads.contains_key(*workload));
         let sizes =
             listed.map(ListSize::of_workload).chain(self.records_of(workloads).map(ListSize::of_record));
-        sizes.map(|size| size.bytes).sum()
+        let identities = self.records_of(workloads).map(|record| identity_bytes(&record.call));
+        sizes.map(|size| size.bytes).chain(identities).sum()
     }
 
     fn remove(&mut self, workload: &ObservedWorkload, mut is_removed: impl FnMut(&CallRecord) -> bool) {
         let Some(records) = self.workloads.get_mut(workload).map(Arc::make_mut) else { return };
         for record in records.extract_if(.., |record| is_removed(record)) {
             self.size.subtract(ListSize::of_record(&record));
+            Arc::make_mut(&mut self.identities).release(&record.call);
         }
         records.shrink_to_fit();
         if records.is_empty() {

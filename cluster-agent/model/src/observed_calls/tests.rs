@@ -105,7 +105,7 @@ fn a_call_expires_thirty_days_after_it_was_last_seen() {
         .for_each(|record| list.record(&cart, record));
     let later = Millis(2_000 + OBSERVED_CALL_TTL_MS);
     assert_eq!([list.expire(later), list.expire(later)], [true, false]);
-    assert_eq!(*list.workloads[&cart], [CallRecord { first_seen: NOW, ..host(1, 2_000) }]);
+    assert_eq!(*list.workloads[&cart], [Arc::new(CallRecord { first_seen: NOW, ..host(1, 2_000) })]);
     assert_eq!([list.window_start(Millis(5_000)), list.window_start(later)], [NOW, Millis(2_000)]);
     list.expire(later.plus(1));
     assert_eq!(list, ObservedCalls::new(NOW));
@@ -145,6 +145,36 @@ fn large_labels_count_against_the_memory_limit() {
     (0..1_000)
         .for_each(|run| list.record(&workload("job", &format!("{run}{}", "x".repeat(40_000))), host(0, 1)));
     assert!((400..500).contains(&list.entry_count()), "{}", list.entry_count());
+}
+
+#[test]
+fn workloads_share_an_identity_until_its_last_call_expires() {
+    let mut list = ObservedCalls::new(NOW);
+    let [cart, stock, web] = ["cart", "stock", "web"].map(|name| workload(name, name));
+    list.record(&cart, CallRecord::new(from_web(), None, Millis(1)));
+    list.record(&stock, CallRecord::new(from_web(), None, Millis(2)));
+    assert!(list.expire(Millis(2 + OBSERVED_CALL_TTL_MS)));
+    list.record(&web, CallRecord::new(import("ns/shop/sa/web"), None, Millis(2)));
+    let [first, second] = [stock, web]
+        .map(|workload| interner::identity_of(&list.workloads[&workload][0].call).unwrap().path().as_ptr());
+    assert_eq!(first, second);
+    list.expire(Millis(3 + OBSERVED_CALL_TTL_MS));
+    assert_eq!(list, ObservedCalls::new(NOW));
+}
+
+#[test]
+fn long_identities_count_against_the_memory_limit_and_their_own_account() {
+    let (mut list, cart, open) =
+        (ObservedCalls::new(NOW), workload("cart", "cart"), workload("open", "open"));
+    (0..9_000).for_each(|number| list.record(&cart, host(number, 1)));
+    for number in 0..9_000 {
+        let identity = id(&format!("{number:04}{}", "x".repeat(2_000)));
+        list.record(
+            &open,
+            CallRecord::new(inbound(ObservedCaller::Mtls { identity, cluster: None }), None, NOW),
+        );
+    }
+    assert_eq!(blind_spots(&list, &ClusterIndex::default()), ["Overflow shop/open"]);
 }
 
 #[test]
