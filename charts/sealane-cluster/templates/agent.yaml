@@ -221,7 +221,8 @@ spec:
         {{- end }}
         resources: {requests: {storage: {{ .Values.agent.persistence.size }}}}
   # The volume's data belongs to one cluster membership, so it is deleted with the release.
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
+  # Scaling keeps it, because it has the only copy of the replica's observed calls.
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}
   {{- end }}
 ---
 apiVersion: v1

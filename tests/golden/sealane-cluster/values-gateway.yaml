@@ -795,7 +795,8 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 1Gi}}
   # The volume's data belongs to one cluster membership, so it is deleted with the release.
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
+  # Scaling keeps it, because it has the only copy of the replica's observed calls.
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}
 
 ---
 # Source: sealane-cluster/templates/node-admission-policy.yaml

@@ -54,11 +54,11 @@ pub(super) async fn rules_and_exits(
         async |args: &[&str]| environment.kubectl("east", &[&["-nsealane-system"], args].concat()).await;
     // Only the proxy of `web` could report its caller again.
     environment.kubectl("east", &["delete", "-nshop", "pod/web"]).await?;
-    agents(&["delete", "pod/sealane-agent-0"]).await?;
-    wait_for_suggestion(environment, "east", &["sa/shopper"]).await.context("after the agent's restart")?;
     agents(&["scale", "statefulset/sealane-agent", "--replicas=0"]).await?;
     agents(&["wait", "--for=delete", "pod/sealane-agent-0", "--timeout=50s"]).await?;
-    pods.iter().try_for_each(|pod| pod.within(|| check_rules(client))).context("without an agent")
+    pods.iter().try_for_each(|pod| pod.within(|| check_rules(client))).context("without an agent")?;
+    agents(&["scale", "statefulset/sealane-agent", "--replicas=1"]).await?;
+    wait_for_suggestion(environment, "east", &["sa/shopper"]).await.context("after a scale to zero")
 }
 
 fn check_rules(client: &OutsideClient) -> Result<()> {
