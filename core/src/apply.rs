@@ -217,9 +217,15 @@ fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, R
             authorization::agent(by)?;
             join::renew(draft, by, *cluster, *key, *not_after)
         }
-        Action::OpenSession { cluster, session, instance, uid } => {
+        Action::OpenSession { cluster, session, instance, uid, resume } => {
             authorization::agent(by)?;
-            session::open(draft, by, *cluster, (*session, *instance), uid.as_ref())
+            let request = session::OpenRequest {
+                session: *session,
+                instance: *instance,
+                uid: uid.as_ref(),
+                resume: *resume,
+            };
+            session::open(draft, by, *cluster, &request)
         }
         Action::Catalog { cluster, session, sequence, changes } => {
             authorization::agent(by)?;

@@ -33,7 +33,11 @@ use std::collections::BTreeSet;
 /// 7: administrators and readers are recorded and can be revoked ([`AdminAction::AddUser`], [`AdminAction::RevokeUser`]).
 ///
 /// 8: shard records and size estimates group the endpoints that have equal attributes.
-pub const COMMAND_VERSION: u32 = 8;
+///
+/// 9: a new session can resume the previous one ([`Action::OpenSession`]).
+pub const COMMAND_VERSION: u32 = 9;
+/// First command version in which a new session can resume the previous one.
+pub const SESSION_RESUME_VERSION: u32 = 9;
 /// First command version in which a shard that changes becomes [grouped](crate::state::Shard::grouped).
 pub const GROUPED_ENDPOINTS_VERSION: u32 = 8;
 /// First command version that records and revokes administrators and readers.
@@ -170,6 +174,9 @@ pub enum Action {
         instance: InstanceId,
         /// The Kubernetes cluster UID. `None` if the agent's source has none.
         uid: Option<ClusterUid>,
+        /// Asks to resume the previous session: the sequence number of the last write that was acknowledged to the agent. A
+        /// resumed session keeps its [sequence number](crate::state::Session::sequence). Any other session starts at 0.
+        resume: Option<u64>,
     },
     /// A write to a cluster's own catalog.
     Catalog {
@@ -240,6 +247,7 @@ impl Action {
         match self {
             // A new federation starts at the command version of its first server.
             Action::Found { .. } => COMMAND_VERSION,
+            Action::OpenSession { resume: Some(_), .. } => SESSION_RESUME_VERSION,
             Action::Admin {
                 action: AdminAction::AddUser { .. } | AdminAction::RevokeUser { .. }, ..
             } => USERS_VERSION,

@@ -78,14 +78,33 @@ id128!(
 );
 
 impl SessionId {
-    /// Builds a session id. An instance's later sessions need higher numbers. `tail` distinguishes the sessions of different
-    /// instances.
+    /// Builds a session id. An instance's later sessions need higher numbers. `tail` is the random part, or origin. Only
+    /// sessions that ask to resume each other share it.
     #[must_use]
     pub fn numbered(number: u64, tail: [u8; 8]) -> Self {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&number.to_be_bytes());
         id[8..].copy_from_slice(&tail);
         SessionId(id)
+    }
+
+    /// The id with another number and the same random part, for a session that resumes this one.
+    #[must_use]
+    pub fn renumbered(mut self, number: u64) -> Self {
+        self.0[..8].copy_from_slice(&number.to_be_bytes());
+        self
+    }
+
+    /// Whether both ids have the same random part, so that one session may resume the other.
+    #[must_use]
+    pub fn has_same_origin(self, other: SessionId) -> bool {
+        self.0[8..] == other.0[8..]
+    }
+
+    /// The id with the same number and a random part of zero. No agent can resume such a session.
+    pub(crate) fn without_origin(mut self) -> Self {
+        self.0[8..].fill(0);
+        self
     }
 }
 id128!(

@@ -282,6 +282,7 @@ impl TestFederation {
             session: session(self.serial),
             instance: by,
             uid: None,
+            resume: None,
         };
         self.fresh();
         match self.run(agent(cluster), action).reply {

@@ -465,8 +465,14 @@ fn action() -> impl Strategy<Value = Action> {
             key,
             not_after
         }),
-        (cluster_id(), session_id(), instance_id(), option::of(label())).prop_map(
-            |(cluster, session, instance, uid)| Action::OpenSession { cluster, session, instance, uid }
+        (cluster_id(), session_id(), instance_id(), option::of(label()), any::<Option<u64>>()).prop_map(
+            |(cluster, session, instance, uid, resume)| Action::OpenSession {
+                cluster,
+                session,
+                instance,
+                uid,
+                resume
+            }
         ),
         (cluster_id(), session_id(), any::<u64>(), vec(catalog_change(), 0..4)).prop_map(
             |(cluster, session, sequence, changes)| Action::Catalog { cluster, session, sequence, changes }

@@ -2,7 +2,7 @@
 
 use crate::command::COMMAND_VERSION;
 use crate::identity::ServerId;
-use crate::state::{JoinTokenRecord, ServerRecord, State, TokenScope};
+use crate::state::{Cluster, JoinTokenRecord, ServerRecord, State, TokenScope};
 use crate::time::Millis;
 use std::sync::Arc;
 
@@ -19,6 +19,21 @@ impl State {
         let generation = (now.0 / 1000).max(meta.revision.generation.saturating_add(1));
         meta.revision.generation = generation;
         meta.next_server = meta.next_server.max(generation);
+        self.prevent_session_resume();
+    }
+
+    /// Makes every agent compare digests in its next session. The sequence numbers of a copy do not prove that it has the
+    /// agent's catalog: the agent may have started again at 1 since, and servers write newer trust bundles into restored
+    /// sessions.
+    fn prevent_session_resume(&mut self) {
+        let clusters = self.clusters.iter().map(|(id, cluster)| {
+            let mut cluster = Cluster::clone(cluster);
+            if let Some(session) = &mut cluster.session {
+                session.id = session.id.without_origin();
+            }
+            (*id, Arc::new(cluster))
+        });
+        self.clusters = clusters.collect();
     }
 
     /// Replaces all server records with one for the new server that starts from this state. Returns the new server's id.
@@ -104,6 +119,10 @@ mod tests {
         expected.servers = std::iter::once((server.id, Arc::new(server))).collect();
         expected.tokens.remove(&[2; 32]);
         expected.tokens.remove(&[3; 32]);
+        for id in before.clusters.keys() {
+            let cluster = Arc::make_mut(expected.clusters.get_mut(id).unwrap());
+            cluster.session.as_mut().unwrap().id.0[8..].fill(0);
+        }
         assert_eq!(after, expected);
         assert_eq!(State::from_records(after.records()), Ok(after));
     }

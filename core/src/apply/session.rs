@@ -5,7 +5,7 @@ use super::{authorization, issuer};
 use crate::apply::events::ClusterFact;
 use crate::identity::{ClusterId, InstanceId, Principal, SessionId};
 use crate::name::ClusterUid;
-use crate::reply::{CatalogResult, Refusal, Reply, SessionError};
+use crate::reply::{Refusal, Reply, SessionError};
 use crate::state::{Cluster, Lease, Session};
 use crate::time::Millis;
 use std::sync::Arc;
@@ -13,13 +13,21 @@ use std::sync::Arc;
 /// How long a fenced agent instance must wait before it can open a session again: one lease TTL.
 pub const FENCE_PERIOD_MS: u64 = 5_000;
 
+/// What an agent states in [`Action::OpenSession`](crate::command::Action::OpenSession).
+pub(super) struct OpenRequest<'a> {
+    pub(super) session: SessionId,
+    pub(super) instance: InstanceId,
+    pub(super) uid: Option<&'a ClusterUid>,
+    pub(super) resume: Option<u64>,
+}
+
 pub(super) fn open(
     draft: &mut StateDraft,
     by: Option<&Principal>,
     id: ClusterId,
-    (session, instance): (SessionId, InstanceId),
-    uid: Option<&ClusterUid>,
+    request: &OpenRequest<'_>,
 ) -> Result<Reply, Refusal> {
+    let OpenRequest { session, instance, uid, resume } = *request;
     let Some(cluster) = draft.cluster(id) else {
         return Ok(Reply::Session(Err(SessionError::NotMember)));
     };
@@ -45,6 +53,9 @@ pub(super) fn open(
         }
     };
     let refused = cluster.session.as_ref().and_then(|current| current.refused);
+    let resumed = cluster.session.as_ref().filter(|current| {
+        resume.is_some_and(|acknowledged| current.is_resumable_by(session, instance, acknowledged))
+    });
     issuer::record_uid(draft, id, uid);
     start(
         draft,
@@ -53,15 +64,27 @@ pub(super) fn open(
             id: session,
             instance,
             opened: now,
-            synced: false,
-            sequence: 0,
-            last_result: Arc::new(CatalogResult::default()),
+            synced: resumed.is_some_and(|previous| previous.synced),
+            sequence: resumed.map_or(0, |previous| previous.sequence),
+            last_result: resumed.map(|previous| Arc::clone(&previous.last_result)).unwrap_or_default(),
             fenced,
             closed: false,
             refused: refused.filter(|(refused, _)| *refused != instance),
         },
     );
     Ok(Reply::Session(Ok(())))
+}
+
+impl Session {
+    /// Whether a new session may resume this one: the catalog has exactly the agent's writes up to `acknowledged`, and at
+    /// most the next one, whose result is cached.
+    #[must_use]
+    pub fn is_resumable_by(&self, session: SessionId, instance: InstanceId, acknowledged: u64) -> bool {
+        acknowledged > 0
+            && self.instance == instance
+            && self.id.has_same_origin(session)
+            && matches!(self.sequence.checked_sub(acknowledged), Some(0 | 1))
+    }
 }
 
 /// Returns the instance that the new session fences, or an error if the new session is fenced itself.

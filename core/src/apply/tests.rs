@@ -6,6 +6,7 @@ mod enrolment;
 mod issuer;
 mod readmission;
 mod routing;
+mod session_resume;
 mod sessions;
 mod users;
 

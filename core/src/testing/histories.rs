@@ -31,6 +31,8 @@ pub enum HistoryStep {
     /// Readmits a member cluster with a join token and a previous key of this key generation.
     Readmit(usize, u32),
     Open(usize, u8),
+    /// Asks to resume a cluster's session, with this many applied writes unacknowledged.
+    Resume(usize, u64),
     Lapse(usize),
     Revive(usize),
     Close(usize),
@@ -67,6 +69,7 @@ pub fn steps() -> impl Strategy<Value = Vec<HistoryStep>> {
         1 => cluster.clone().prop_map(HistoryStep::JoinByIssuer),
         1 => (cluster.clone(), 0u32..3).prop_map(|(c, generation)| HistoryStep::Readmit(c, generation)),
         3 => (cluster.clone(), 1u8..3).prop_map(|(c, i)| HistoryStep::Open(c, i)),
+        2 => (cluster.clone(), 0u64..3).prop_map(|(c, writes)| HistoryStep::Resume(c, writes)),
         4 => cluster.clone().prop_map(HistoryStep::Lapse),
         2 => cluster.clone().prop_map(HistoryStep::Revive),
         2 => cluster.clone().prop_map(HistoryStep::Close),
@@ -150,19 +153,17 @@ impl TestFederation {
                 (None, Action::Readmit { token, former: previous, key: [6; 32], not_after: Millis(1 << 40) })
             }
             HistoryStep::Remove(at) => {
-                let key = self.admin_key();
-                (
-                    admin(),
-                    Action::Admin { key, action: AdminAction::RemoveCluster { name: name(CLUSTERS[*at]) } },
-                )
+                let action = AdminAction::RemoveCluster { name: name(CLUSTERS[*at]) };
+                (admin(), Action::Admin { key: self.admin_key(), action })
             }
             HistoryStep::Open(at, by) => {
-                let (cluster, id) = (member(at)?.id, session(self.fresh()));
+                let (cluster, session, instance) = (member(at)?.id, session(self.fresh()), instance(*by));
                 (
                     agent(CLUSTERS[*at]),
-                    Action::OpenSession { cluster, session: id, instance: instance(*by), uid: None },
+                    Action::OpenSession { cluster, session, instance, uid: None, resume: None },
                 )
             }
+            HistoryStep::Resume(at, writes) => (agent(CLUSTERS[*at]), self.resume(CLUSTERS[*at], *writes)?),
             HistoryStep::Lapse(at) => {
                 let member = member(at)?;
                 (None, Action::Lapse { cluster: member.id, session: member.session.as_ref()?.id })
@@ -199,6 +200,20 @@ impl TestFederation {
             }
         };
         Some(self.command(principal, action))
+    }
+
+    fn resume(&mut self, cluster: &str, unacknowledged: u64) -> Option<Action> {
+        let number = u64::from_be_bytes([self.fresh(); 8]);
+        let member = self.state.cluster_named(&name(cluster))?;
+        let current = member.session.as_ref()?;
+        let (session, resume) = (current.id.renumbered(number), current.sequence.checked_sub(unacknowledged));
+        Some(Action::OpenSession {
+            cluster: member.id,
+            session,
+            instance: current.instance,
+            uid: None,
+            resume,
+        })
     }
 
     fn join_by_issuer(&mut self, cluster: &str) -> (Option<Principal>, Action) {

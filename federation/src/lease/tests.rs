@@ -56,7 +56,10 @@ impl LeaseFixture {
     fn open(&mut self, n: u64, session: SessionId) {
         let agent = Principal::Agent(ClusterName::parse(&format!("c{n}")).unwrap());
         let instance = InstanceId([1; 16]);
-        self.apply(Some(agent), Do::OpenSession { cluster: ClusterId(n), session, instance, uid: None });
+        self.apply(
+            Some(agent),
+            Do::OpenSession { cluster: ClusterId(n), session, instance, uid: None, resume: None },
+        );
     }
 
     fn apply(&mut self, principal: Option<Principal>, action: Do) {
@@ -173,7 +176,10 @@ fn agents_restarted_together_with_the_servers_get_in_though_nothing_lapses() {
     let anew = |bench: &mut LeaseFixture, n: u64| {
         let agent = Principal::Agent(ClusterName::parse(&format!("c{n}")).unwrap());
         let (session, instance) = (SessionId([99; 16]), InstanceId([9; 16]));
-        bench.apply(Some(agent), Do::OpenSession { cluster: ClusterId(n), session, instance, uid: None });
+        bench.apply(
+            Some(agent),
+            Do::OpenSession { cluster: ClusterId(n), session, instance, uid: None, resume: None },
+        );
         bench.state.clusters[&ClusterId(n)].session.as_ref().unwrap().instance == instance
     };
     bench.run(LEASE_TTL - ms(250), &[]);

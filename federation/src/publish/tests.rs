@@ -67,7 +67,7 @@ impl PublisherFixture {
         let (cluster, session, instance) = (ClusterId(n), SessionId([byte; 16]), InstanceId([byte; 16]));
         self.apply(
             Some(Principal::Agent(Self::name(n))),
-            Action::OpenSession { cluster, session, instance, uid: None },
+            Action::OpenSession { cluster, session, instance, uid: None, resume: None },
         );
         self.write(n, CatalogChange::PutInterest { namespaces: [Namespace::parse("shop").unwrap()].into() });
     }

@@ -160,7 +160,7 @@ impl ExportStreamHandler {
         let uid = field::optional_name(open.uid.as_deref(), "uid").map_err(|e| invalid(&e))?;
         // Drop the Kubernetes cluster's UID if the federation is below command version 2, which cannot store it.
         let uid = uid.filter(|_| self.serving.replica.state().1.state.meta.cluster_version >= 2);
-        let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid };
+        let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid, resume: None };
         let written = self.serving.writer.write(Some(self.agent.principal()), action).await?;
         match written.reply {
             // An export stream opens only one session, so storing its id in the `OnceLock` cannot fail.

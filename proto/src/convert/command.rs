@@ -190,12 +190,15 @@ fn to_action(action: &Action) -> wire::command::Action {
         Action::Renew { cluster, key, not_after } => {
             Kind::Renew(wire::Renew { cluster: cluster.0, key: key.to_vec(), not_after_ms: not_after.0 })
         }
-        Action::OpenSession { cluster, session, instance, uid } => Kind::OpenSession(wire::OpenSession {
-            cluster: cluster.0,
-            session: session.0.to_vec(),
-            instance: instance.0.to_vec(),
-            uid: uid.as_ref().map(ToString::to_string),
-        }),
+        Action::OpenSession { cluster, session, instance, uid, resume } => {
+            Kind::OpenSession(wire::OpenSession {
+                cluster: cluster.0,
+                session: session.0.to_vec(),
+                instance: instance.0.to_vec(),
+                uid: uid.as_ref().map(ToString::to_string),
+                resume: *resume,
+            })
+        }
         Action::Catalog { cluster, session, sequence, changes } => Kind::Catalog(wire::Catalog {
             cluster: cluster.0,
             session: session.0.to_vec(),
@@ -282,6 +285,7 @@ fn action(kind: wire::command::Action) -> Result<Action, InvalidMessage> {
             session: SessionId(id(&m.session, "open_session.session")?),
             instance: InstanceId(id(&m.instance, "open_session.instance")?),
             uid: optional_name(m.uid.as_deref(), "open_session.uid")?,
+            resume: m.resume,
         },
         Kind::Catalog(m) => Action::Catalog {
             cluster: ClusterId(m.cluster),

@@ -269,7 +269,7 @@ impl SimAgent {
             let instance = InstanceId([1; 16]);
             return Ok(RequestBody::Command(
                 principal,
-                Action::OpenSession { cluster, session, instance, uid: None },
+                Action::OpenSession { cluster, session, instance, uid: None, resume: None },
             ));
         };
         let changes = if self.resync { self.all() } else { vec![self.change(random)?] };

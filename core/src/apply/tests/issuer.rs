@@ -230,7 +230,13 @@ fn session_records_cluster_uid_and_refuses_other_uid() {
     let mut world = TestFederation::of(&["east"]);
     let id = world.id("east");
     let open = |world: &mut TestFederation, n: u8, uid: Option<ClusterUid>| {
-        let action = Action::OpenSession { cluster: id, session: session(n), instance: instance(1), uid };
+        let action = Action::OpenSession {
+            cluster: id,
+            session: session(n),
+            instance: instance(1),
+            uid,
+            resume: None,
+        };
         match world.run(agent("east"), action).reply {
             Reply::Session(result) => result,
             other => panic!("{other:?}"),
@@ -252,8 +258,13 @@ fn new_commands_need_their_command_version() {
     let key = [1; 16];
     let add = Action::Admin { key, action: AdminAction::AddCluster(added("east")) };
     let removal = Action::Admin { key, action: AdminAction::RemoveCluster { name: name("east") } };
-    let open =
-        |uid| Action::OpenSession { cluster: ClusterId(1), session: session(1), instance: instance(1), uid };
+    let open = |uid| Action::OpenSession {
+        cluster: ClusterId(1),
+        session: session(1),
+        instance: instance(1),
+        uid,
+        resume: None,
+    };
     let proof = TestFederation::new().proof("east", TOKEN);
     let enter = Action::JoinByIssuer { proof, key: [1; 32], not_after: LATER };
     let write = |draining| {

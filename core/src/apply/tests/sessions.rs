@@ -19,7 +19,13 @@ fn open(world: &mut TestFederation, by: u8) -> Reply {
     world
         .run(
             agent("east"),
-            Action::OpenSession { cluster, session: session(by), instance: instance(1), uid: None },
+            Action::OpenSession {
+                cluster,
+                session: session(by),
+                instance: instance(1),
+                uid: None,
+                resume: None,
+            },
         )
         .reply
 }
@@ -109,14 +115,24 @@ fn only_the_clusters_own_agent_writes_its_catalog() {
     for who in [agent("west"), crate::testing::admin(), None] {
         assert_eq!(code(&world.run(who, action()).reply), RefusalCode::Forbidden);
     }
-    let opening =
-        Action::OpenSession { cluster: east.id, session: session(99), instance: instance(9), uid: None };
+    let opening = Action::OpenSession {
+        cluster: east.id,
+        session: session(99),
+        instance: instance(9),
+        uid: None,
+        resume: None,
+    };
     assert_eq!(code(&world.run(agent("west"), opening).reply), RefusalCode::Forbidden);
     assert!(world.state.shards.is_empty());
     world.remove("east");
     assert_eq!(world.run(agent("east"), action()).reply, Reply::Catalog(Err(CatalogError::NotMember)));
-    let opening =
-        Action::OpenSession { cluster: east.id, session: session(99), instance: instance(9), uid: None };
+    let opening = Action::OpenSession {
+        cluster: east.id,
+        session: session(99),
+        instance: instance(9),
+        uid: None,
+        resume: None,
+    };
     assert_eq!(world.run(agent("east"), opening).reply, Reply::Session(Err(SessionError::NotMember)));
 }
 

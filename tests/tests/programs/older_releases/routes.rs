@@ -1,6 +1,7 @@
 //! Tests a route that travels with the servers and agents of the second release, which do not know routes.
 
 use anyhow::{Context, Result, ensure};
+use sealane_core::command::COMMAND_VERSION;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, wait};
 use sealane_demo::topology::DemoEnvironment;
 use sealane_lab::fixtures::route_commands::{canary, deploy, expect};
@@ -105,7 +106,10 @@ fn routes_travel_only_after_the_version_is_raised_and_servers_can_go_back_until_
             ])
             .await?;
         let refusal = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && refusal.contains("needs version 8"), "{refusal}");
+        ensure!(
+            !output.status.success() && refusal.contains(&format!("needs version {COMMAND_VERSION}")),
+            "{refusal}"
+        );
         Ok(())
     });
 }

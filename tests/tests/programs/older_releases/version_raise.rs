@@ -2,6 +2,7 @@
 //! previous version exits with an explanation, whatever is on its disk, and the newer version continues with that disk.
 
 use anyhow::{Context, Result, ensure};
+use sealane_core::command::COMMAND_VERSION;
 use sealane_demo::harness::{LocalFederation, ProcessLauncher};
 use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{in_lab, skip};
@@ -24,7 +25,9 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
         check_refuses_to_start(
             &launcher,
             &federation,
-            "the restart image needs version 8 of the command set, and this build has 3",
+            &format!(
+                "the restart image needs version {COMMAND_VERSION} of the command set, and this build has 3"
+            ),
         )
         .await?;
         // Delete the restart image (the on-disk copy of the applied state), which is derived data and may be lost. With only
@@ -34,7 +37,7 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
         check_refuses_to_start(
             &launcher,
             &federation,
-            "needs version 8, and this process understands up to 3",
+            &format!("needs version {COMMAND_VERSION}, and this process understands up to 3"),
         )
         .await?;
 
