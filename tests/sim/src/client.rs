@@ -1,6 +1,6 @@
 //! Simulated clients. Each has one request in flight, retries it until it is answered, and remembers what was acknowledged.
 //!
-//! Agents write their catalog in sessions with sequence numbers, and resync in a new session like real ones. The
+//! Agents write their catalog in sessions with sequence numbers, and resume or resync in a new one like real agents. The
 //! administrator creates tokens, and adds and revokes users, with idempotency keys. The reader reads revisions, which must
 //! include all acknowledged writes.
 
@@ -70,7 +70,9 @@ pub(super) struct SimAgent {
     name: &'static str,
     session: Option<(SessionId, u64)>,
     opened: u64,
-    resync: bool,
+    /// The changes of the next write, if it is the first of its session.
+    first_write: Option<Vec<CatalogChange>>,
+    last_write: Vec<CatalogChange>,
     pub(super) desired: DesiredCatalog,
     stamp: u64,
 }
@@ -104,7 +106,8 @@ pub(super) fn all(random: &mut SimRng) -> Vec<SimClient> {
             name,
             session: None,
             opened: 0,
-            resync: false,
+            first_write: None,
+            last_write: Vec::new(),
             desired: DesiredCatalog::new(),
             stamp: 0,
         })
@@ -217,14 +220,11 @@ impl SimClient {
 impl ClientRole {
     fn on_applied(&mut self, pending: &PendingClientRequest, index: u64, reply: &Reply) -> ClientReaction {
         match (self, pending.op, reply) {
-            (ClientRole::Agent(agent), ClientOp::Open(session), Reply::Session(Ok(()))) => {
-                (agent.session, agent.resync) = (Some((session, 0)), true);
-                ClientReaction::Done(index)
-            }
-            (ClientRole::Agent(agent), ClientOp::Write(session, sequence), Reply::Catalog(result)) => {
+            (ClientRole::Agent(_), ClientOp::Open(_), Reply::Session(Ok(()))) => ClientReaction::Done(index),
+            (ClientRole::Agent(agent), ClientOp::Write(_, sequence), Reply::Catalog(result)) => {
                 match result {
                     Ok(result) if result.refused.is_empty() => {
-                        (agent.session, agent.resync) = (Some((session, sequence)), false);
+                        agent.session = agent.session.map(|(session, _)| (session, sequence));
                         ClientReaction::Done(index)
                     }
                     // A delayed request for an older catalog session fenced the current one. Open a new session and resync.
@@ -263,20 +263,39 @@ impl SimAgent {
         let principal = Some(Principal::Agent(ClusterName::parse(self.name)?));
         let cluster = self.cluster;
         let Some((session, sequence)) = self.session.filter(|_| !random.permille(20)) else {
-            self.session = None;
-            self.opened += 1;
-            let session = SessionId::numbered(self.opened, random.bytes8());
-            let instance = InstanceId([1; 16]);
-            return Ok(RequestBody::Command(
-                principal,
-                Action::OpenSession { cluster, session, instance, uid: None, resume: None },
-            ));
+            return Ok(RequestBody::Command(principal, self.reconnect(random.bytes8())));
         };
-        let changes = if self.resync { self.all() } else { vec![self.change(random)?] };
+        let changes = match self.first_write.take() {
+            Some(changes) => changes,
+            None => vec![self.change(random)?],
+        };
+        self.last_write.clone_from(&changes);
         Ok(RequestBody::Command(
             principal,
             Action::Catalog { cluster, session, sequence: sequence + 1, changes },
         ))
+    }
+
+    /// Opens the next session. Two of three ask to resume. If the servers do not resume, the next write has a gap in its
+    /// sequence number, which is a violation.
+    fn reconnect(&mut self, origin: [u8; 8]) -> Action {
+        self.opened += 1;
+        let previous = self.session.filter(|_| self.first_write.is_none());
+        let (session, resume, first_write) = match (previous, self.opened % 3) {
+            (Some((previous, sequence)), 0) => {
+                let lanes = CatalogChange::PutLanes { lanes: Vec::new() };
+                (previous.renumbered(self.opened), Some(sequence), vec![lanes])
+            }
+            // Repeat the last write, as if its reply was lost.
+            (Some((previous, sequence)), 2) if sequence > 1 => {
+                (previous.renumbered(self.opened), Some(sequence - 1), self.last_write.clone())
+            }
+            _ => (SessionId::numbered(self.opened, origin), None, self.all()),
+        };
+        self.session = Some((session, resume.unwrap_or(0)));
+        self.first_write = Some(first_write);
+        let instance = InstanceId([1; 16]);
+        Action::OpenSession { cluster: self.cluster, session, instance, uid: None, resume }
     }
 
     fn export(created: Millis) -> Export {

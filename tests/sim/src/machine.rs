@@ -22,7 +22,7 @@ const META_RECORD_KEY: &[u8] = &[1];
 /// Identifies a client's request across retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ClientOp {
-    /// A catalog write, identified by its session and sequence number.
+    /// A catalog write, identified by its session's origin and its sequence number. A resumed session keeps both.
     Write(SessionId, u64),
     /// The opening of a catalog session.
     Open(SessionId),
@@ -36,7 +36,7 @@ impl ClientOp {
     /// Identifies the client request that a command's action came from.
     pub(super) fn of(action: &Action) -> ClientOp {
         match action {
-            Action::Catalog { session, sequence, .. } => ClientOp::Write(*session, *sequence),
+            Action::Catalog { session, sequence, .. } => ClientOp::Write(session.renumbered(0), *sequence),
             Action::OpenSession { session, .. } => ClientOp::Open(*session),
             Action::Admin { key, .. } => ClientOp::Admin(*key),
             _ => ClientOp::Other,
