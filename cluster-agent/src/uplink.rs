@@ -4,6 +4,7 @@
 //! Each stream is one loop: connect to any server, run until the stream ends, report it, back off and reconnect.
 
 mod access_report;
+mod catalog_connection;
 mod catalog_diff;
 mod catalog_session;
 mod catalog_status;
@@ -111,6 +112,18 @@ impl From<tonic::Status> for UplinkError {
 }
 
 impl UplinkError {
+    /// Whether the connection or the server failed, so that repeating the last message can succeed.
+    fn is_transient(&self) -> bool {
+        use tonic::Code::{FailedPrecondition, InvalidArgument, OutOfRange};
+        match self {
+            UplinkError::Call(status) => {
+                !matches!(status.code(), FailedPrecondition | InvalidArgument | OutOfRange)
+            }
+            UplinkError::Timeout(_) | UplinkError::Ended => true,
+            _ => false,
+        }
+    }
+
     /// Attributes a connection error to an expired certificate, since servers close such connections without a reason.
     fn blame_expiry(self, store: &FederationClient) -> Self {
         match (self, store.expired()) {

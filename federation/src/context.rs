@@ -7,6 +7,7 @@ mod user_revocation;
 
 pub(crate) use server_events::follow_leaders;
 
+use crate::admission::AdmissionControl;
 use crate::history::ChangeHistory;
 use crate::identity::jwks::JwksCache;
 use crate::identity::pki::ServerPki;
@@ -19,7 +20,7 @@ use crate::replication::writer::CommandWriter;
 use crate::summaries::SummaryService;
 use crate::summaries::problem_cache::ProblemCache;
 use crate::summaries::request_history::RequestHistory;
-use sealane_core::command::{LONG_NAMES_VERSION, ROUTES_VERSION};
+use sealane_core::command::{LONG_NAMES_VERSION, ROUTES_VERSION, SESSION_RESUME_VERSION};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::state::{Cluster, State};
@@ -75,8 +76,8 @@ pub struct ServerComponents {
     pub reads: Arc<Semaphore>,
     /// Limits concurrent backup downloads, each of which lasts as long as its client takes to read it.
     pub backups: Arc<Semaphore>,
-    /// Serializes the comparisons of catalog digests, so that hundreds of reconnecting agents leave CPU time for raft.
-    pub digest_comparisons: Arc<Semaphore>,
+    /// Bounds the work for reconnecting agents.
+    pub admission: AdmissionControl,
     /// Serializes changes of the servers' membership.
     pub changes: Arc<Semaphore>,
     /// This server's start time, by the wall clock (to compare with session timestamps) and by the monotonic clock.
@@ -126,6 +127,11 @@ impl ServerContext {
     /// Whether every server stores the routes and TrafficPolicies of exports.
     pub(crate) fn supports_routes(&self) -> bool {
         self.replica.state().1.state.meta.cluster_version >= ROUTES_VERSION
+    }
+
+    /// Whether every server can apply the command that resumes a session.
+    pub(crate) fn supports_session_resume(&self) -> bool {
+        self.replica.state().1.state.meta.cluster_version >= SESSION_RESUME_VERSION
     }
 }
 

@@ -4,6 +4,9 @@
 //! received heartbeats, so a new or stalled leader grants every lease a full TTL. If more than half of the live leases (and
 //! at least two) go silent at once, the leader suspects that it is the one cut off (self-suspicion). It then lets no lease
 //! lapse until enough clusters return or an operator confirms that they are gone.
+//!
+//! An agent that waits for a session is alive, and one that is in its backoff may be (ADR 56). Their silent sessions are closed
+//! after one TTL, so that a restarted agent can take over, but their leases expire later.
 
 mod monitor;
 
@@ -27,13 +30,21 @@ const LEASE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 const SELF_SUSPICION_TIMEOUT: Duration = Duration::from_secs(3);
 /// A proposed lease command that had no effect is proposed again after this delay.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long after an outage of the servers no lease expires: an agent's maximum backoff, and its timeout for connecting.
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long an agent counts as alive after it was seen to wait: until it gives up, and then until it has reconnected.
+const WAITING_GRACE_PERIOD: Duration = Duration::from_secs(15);
+/// If this many agents wait, the servers are overloaded, and other agents may not even complete their TLS handshake.
+const OVERLOAD_WAITING_AGENTS: usize = 8;
+/// How long a lease lasts without a sign of its agent while the servers are overloaded.
+const OVERLOAD_LEASE_TTL: Duration = Duration::from_secs(30);
 
 /// A lease command to propose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseAction {
     /// Expire the lease: the agent's session sent no heartbeat for a full TTL.
     Lapse(ClusterId, SessionId),
-    /// Close an agent's session that sent no heartbeat for a full TTL while lease expiry is suspended. Another agent
+    /// Close an agent's session that sent no heartbeat for a full TTL while its lease may not expire. Another agent
     /// instance may then open a session, and the cluster's endpoints are not withdrawn.
     Close(ClusterId, SessionId),
     /// Make an expired lease live again, because its session sent a heartbeat.
@@ -79,6 +90,8 @@ struct LeaseEntry {
     renewed_at: MonotonicTime,
     /// The time of the last heartbeat.
     last_heartbeat: Option<MonotonicTime>,
+    /// When the agent was last seen to wait for a session, if it has sent no heartbeat since.
+    waited_at: Option<MonotonicTime>,
     /// Whether the replicated log records the lease as live.
     live: bool,
     /// Whether the replicated log records the session's stream as closed.
@@ -92,6 +105,17 @@ struct LeaseEntry {
 }
 
 impl LeaseEntry {
+    fn is_waiting(&self, now: MonotonicTime) -> bool {
+        self.waited_at.is_some_and(|at| now < at + WAITING_GRACE_PERIOD)
+    }
+
+    /// Whether a live lease has had no sign of its agent for this long.
+    fn is_silent_for(&self, time: Duration, now: MonotonicTime) -> bool {
+        self.live
+            && !self.is_waiting(now)
+            && now >= self.renewed_at.max(self.waited_at.unwrap_or_default()) + time
+    }
+
     /// Whether a live lease has had no heartbeat for a full TTL, and no command for it was proposed within the retry delay.
     fn overdue(&self, now: MonotonicTime) -> bool {
         self.live
@@ -119,13 +143,29 @@ pub struct LeaseTable {
     last_tick: MonotonicTime,
     entries: BTreeMap<ClusterId, LeaseEntry>,
     suspected: Option<MonotonicTime>,
+    /// Until this time, agents may still be reconnecting after an outage.
+    no_expiry_before: MonotonicTime,
 }
 
 impl LeaseTable {
     /// Starts a term as leader: every lease gets a full TTL.
     pub fn lead(&mut self, now: MonotonicTime, term: u64, state: &State) {
-        *self = LeaseTable { term: Some(term), last_tick: now, entries: BTreeMap::new(), suspected: None };
+        *self = LeaseTable { term: Some(term), last_tick: now, ..LeaseTable::default() };
         self.reconcile(now, state);
+    }
+
+    /// Gives the agents time to reconnect, because the servers were unavailable until `ended`.
+    pub fn on_outage(&mut self, ended: MonotonicTime) {
+        if !self.entries.is_empty() {
+            self.no_expiry_before = ended + RECONNECT_GRACE_PERIOD;
+        }
+    }
+
+    /// Records that an agent waits for the session that will replace `session`.
+    pub fn on_waiting(&mut self, now: MonotonicTime, cluster: ClusterId, session: SessionId) {
+        if let Some(entry) = self.entries.get_mut(&cluster).filter(|k| k.session == session) {
+            (entry.waited_at, entry.confirmed) = (Some(now), false);
+        }
     }
 
     /// Clears the table after losing leadership.
@@ -155,6 +195,7 @@ impl LeaseTable {
         let entry = self.entries.get_mut(&cluster).filter(|k| k.session == session)?;
         entry.renewed_at = now;
         entry.last_heartbeat = Some(now);
+        entry.waited_at = None;
         entry.lapsed_at = None;
         entry.confirmed = false;
         entry.revival(now).then_some(LeaseAction::Revive(cluster, session))
@@ -172,18 +213,19 @@ impl LeaseTable {
             self.entries.values_mut().for_each(|k| k.renewed_at = now);
         }
         self.update_self_suspicion(now);
+        if self.suspected.is_some() {
+            self.on_outage(now);
+        }
         let mut actions = self.revivals(now);
-        actions.extend(match self.suspected {
-            None => self.lapses(now),
-            Some(_) => self.closes(now),
-        });
+        actions.extend(self.lapses(now));
+        actions.extend(self.closes(now));
         actions
     }
 
     /// Handles an operator's confirmation that the silent clusters are gone: their leases lapse.
     pub fn confirm(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         self.suspected = None;
-        let overdue = |k: &&mut LeaseEntry| k.live && now >= k.renewed_at + LEASE_TTL;
+        let overdue = |k: &&mut LeaseEntry| k.is_silent_for(LEASE_TTL, now);
         self.entries.values_mut().filter(overdue).for_each(|k| k.confirmed = true);
         self.lapses(now)
     }
@@ -200,6 +242,7 @@ impl LeaseTable {
                 session: session.id,
                 renewed_at: now,
                 last_heartbeat: None,
+                waited_at: None,
                 live,
                 closed: session.closed,
                 lapsed_at: None,
@@ -219,10 +262,8 @@ impl LeaseTable {
         let recent = |k: &LeaseEntry| k.lapsed_at.is_some_and(|at| now < at + LEASE_TTL);
         let evidence = || self.entries.values().filter(|k| !k.confirmed);
         let counted = evidence().filter(|k| k.live || recent(k)).count();
-        let silent = evidence()
-            .filter(|k| recent(k) || k.live && now >= k.renewed_at + SELF_SUSPICION_TIMEOUT)
-            .count();
-        let overdue = evidence().any(|k| k.live && now >= k.renewed_at + LEASE_TTL);
+        let silent = evidence().filter(|k| recent(k) || k.is_silent_for(SELF_SUSPICION_TIMEOUT, now)).count();
+        let overdue = evidence().any(|k| k.is_silent_for(LEASE_TTL, now));
         let majority_silent = silent >= 2 && silent * 2 > counted;
         self.suspected = match (majority_silent, self.suspected) {
             // The leader begins to suspect that it is itself cut off only when a lease would expire, not at the first late
@@ -241,7 +282,11 @@ impl LeaseTable {
     }
 
     fn lapses(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
-        let due = self.entries.iter_mut().filter(|(_, k)| k.overdue(now));
+        let waiting = self.entries.values().filter(|k| k.is_waiting(now)).count();
+        let ttl = if waiting >= OVERLOAD_WAITING_AGENTS { OVERLOAD_LEASE_TTL } else { LEASE_TTL };
+        let may_expire = now >= self.no_expiry_before;
+        let is_gone = |k: &LeaseEntry| k.confirmed || may_expire && k.is_silent_for(ttl, now);
+        let due = self.entries.iter_mut().filter(|(_, k)| k.overdue(now) && is_gone(k));
         due.map(|(id, entry)| {
             entry.proposed = Some(now);
             LeaseAction::Lapse(*id, entry.session)
@@ -249,7 +294,7 @@ impl LeaseTable {
         .collect()
     }
 
-    /// Closes the agent sessions that send no heartbeats while lease expiry is suspended. Left open, the old sessions would
+    /// Closes the agent sessions that send no heartbeats while their leases may not expire. Left open, the old sessions would
     /// keep every agent that restarted together with the servers from opening a new one.
     fn closes(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         let due = self.entries.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));

@@ -5,6 +5,7 @@
 //! - [`replication::state_machine`] is that state machine: the domain's `State`, as bytes.
 //! - [`replication::writer`] is the write path, [`publish`] computes and streams views, and [`lease`] tracks cluster
 //!   liveness.
+//! - [`admission`] bounds the work for agents that reconnect at the same time.
 //! - [`summaries`] holds agent summaries and server health, in memory only.
 //! - [`rpc`] serves agents, administrators and other servers; [`rest`] serves users and their programs.
 //! - [`history`] records what changed, when, and by whom.
@@ -12,6 +13,7 @@
 //! - [`backup`] writes the replicated state to one signed file.
 //! - [`app`] is the only module that wires them together.
 
+pub mod admission;
 pub mod app;
 pub mod args;
 pub mod backup;

@@ -70,6 +70,8 @@ impl ServerContext {
             ours.features.retain(|feature| feature != hello::FEATURE_LONG_NAMES);
         }
         ours.features.extend(self.supports_routes().then(|| hello::FEATURE_ROUTES.to_owned()));
+        ours.features
+            .extend(self.supports_session_resume().then(|| hello::FEATURE_SESSION_RESUME.to_owned()));
         hello::negotiate(&ours, theirs).map_err(|e| Status::failed_precondition(e.to_string()))?;
         match hello::federation(theirs).map_err(|e| invalid(&e))? {
             Some(pinned) if pinned != self.federation => Err(Status::failed_precondition(format!(

@@ -54,6 +54,12 @@ pub const FEATURE_PROXY_ERRORS: &str = "proxy-errors";
 /// The agent sends EgressPolicies and keeps observed calls. The proxy enforces the policies, and reports the calls.
 pub const FEATURE_EGRESS: &str = "egress";
 
+/// The agent waits for its session as long as the server sends `Queued`.
+pub const FEATURE_ADMISSION_QUEUE: &str = "admission-queue";
+
+/// A later session can resume this one. A server announces it once its federation's command version allows that.
+pub const FEATURE_SESSION_RESUME: &str = "session-resume";
+
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -66,7 +66,18 @@ impl CatalogUpload {
     ///
     /// # Errors
     /// Fails if the server requests an invalid service key.
-    pub fn initial_changes(&self, want: wire::Want) -> Result<Vec<CatalogChange>, InvalidMessage> {
+    pub fn initial_changes(&self, mut want: wire::Want) -> Result<Vec<CatalogChange>, InvalidMessage> {
+        let services = sealane_proto::convert::field::list::<ServiceKey>(
+            std::mem::take(&mut want.shards),
+            "want.shards",
+        )?;
+        let mut out = self.wanted_changes(&want, services);
+        out.push(CatalogChange::Synced { services: self.catalog.shards.keys().cloned().collect() });
+        Ok(out)
+    }
+
+    /// The health of the lanes, the cluster-wide parts that `want` names, and these services in full.
+    pub(super) fn wanted_changes(&self, want: &wire::Want, services: Vec<ServiceKey>) -> Vec<CatalogChange> {
         let own = &self.own;
         // Always send the lane verdicts (whether each peer cluster is reachable) first, even if there are none: this clears
         // those of the last session.
@@ -83,13 +94,12 @@ impl CatalogUpload {
         if want.interest {
             out.push(self.put_interest());
         }
-        for service in sealane_proto::convert::field::list::<ServiceKey>(want.shards, "want.shards")? {
+        for service in services {
             if let Some(shard) = self.catalog.shards.get(&service) {
                 whole_shard(&service, self.export(shard), shard, &mut out);
             }
         }
-        out.push(CatalogChange::Synced { services: self.catalog.shards.keys().cloned().collect() });
-        Ok(out)
+        out
     }
 
     /// The gateway addresses that other clusters probe, truncated because the servers refuse a cluster profile with too

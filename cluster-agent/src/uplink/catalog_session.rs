@@ -1,8 +1,8 @@
 //! The state machine of one catalog session. No I/O.
 //!
 //! Invariant: one write is in flight at a time. Changes made while it is in flight are coalesced into the next write,
-//! without a debounce. A write with an unknown result ends with its session; the next session's digests reveal whether it
-//! was applied.
+//! without a debounce. A resumed session repeats a write with an unknown result, and the servers apply it only once. In a new session,
+//! the digests reveal whether it was applied.
 
 use super::catalog_diff::{CatalogUpload, ChangeSubject, is_retryable, removes_endpoints_of};
 use prost::Message;
@@ -43,7 +43,9 @@ pub(super) struct CatalogWriteAck {
 
 #[derive(Debug)]
 struct InFlightWrite {
-    sequence: u64,
+    write: wire::Write,
+    /// Whether the write was sent on the current stream.
+    is_sent: bool,
     subjects: Vec<ChangeSubject>,
     completes: bool,
 }
@@ -64,12 +66,12 @@ pub(super) struct CatalogUploadSession {
     /// The services that the servers refused since they were last sent in full, each with the first reason. Later refusals
     /// are consequences of the first.
     refused: BTreeMap<ServiceKey, Refusal>,
-    /// Whether the servers refused the last sent list of this cluster's namespaces for exceeding a quota.
-    interest_over_quota: bool,
+    /// The cluster-wide parts whose last change the servers refused.
+    refused_parts: BTreeMap<&'static str, Refusal>,
     /// Whether changes that exceeded a quota should be resent.
     retry_due: bool,
-    /// Whether the servers refused the last sent trust bundle.
-    bundle_refused: bool,
+    /// Whether the lanes and all refused changes should be resent, as they are in a new session.
+    resend_due: bool,
     /// Counts retry timer ticks while a catalog change is refused for exceeding a quota, to back off its retries. It resets
     /// when a removal frees quota.
     rounds: u32,
@@ -88,18 +90,41 @@ impl CatalogUploadSession {
             revision: Revision::default(),
             settled: None,
             refused: BTreeMap::new(),
-            interest_over_quota: false,
+            refused_parts: BTreeMap::new(),
             retry_due: false,
-            bundle_refused: false,
+            resend_due: false,
             rounds: 0,
         })
+    }
+
+    /// The sequence number of the last acknowledged write, after which the session can be resumed.
+    pub(super) fn acknowledged_sequence(&self) -> Option<u64> {
+        Some(self.sequence - u64::from(self.in_flight.is_some())).filter(|sequence| *sequence > 0)
+    }
+
+    /// Continues the session on a new stream.
+    pub(super) fn resume(self) -> Self {
+        let in_flight = self.in_flight.map(|flight| InFlightWrite { is_sent: false, ..flight });
+        CatalogUploadSession { in_flight, resend_due: true, ..self }
+    }
+
+    fn is_interest_over_quota(&self) -> bool {
+        self.refused_parts.get("namespaces").is_some_and(is_retryable)
+    }
+
+    /// The lanes, which the servers forget when the lease expires, and everything that the servers refused.
+    fn changes_after_resume(&mut self) -> Vec<CatalogChange> {
+        let [profile, gateways, bundle, interest] =
+            ["profile", "gateways", "bundle", "namespaces"].map(|part| self.refused_parts.contains_key(part));
+        let parts = wire::Want { shards: Vec::new(), profile, gateways, bundle, interest };
+        self.sent.wanted_changes(&parts, std::mem::take(&mut self.refused).into_keys().collect())
     }
 
     /// Handles a retry timer tick for catalog changes that exceeded a quota. They are resent after new changes, with
     /// backoff: at ticks 1, 2, 4, 8 and 16, then every 16, until a removal frees quota.
     pub(super) fn retry_due(&mut self) {
         let idle = self.in_flight.is_none() && self.queue.is_empty();
-        if idle && !self.interest_over_quota && !self.refused.values().any(is_retryable) {
+        if idle && !self.is_interest_over_quota() && !self.refused.values().any(is_retryable) {
             self.rounds = 0;
             return;
         }
@@ -110,8 +135,8 @@ impl CatalogUploadSession {
 
     /// The next catalog write, if there are changes and no write is in flight.
     pub(super) fn next_write(&mut self, desired: &CatalogUpload) -> Option<wire::Write> {
-        if self.in_flight.is_some() {
-            return None;
+        if let Some(flight) = &mut self.in_flight {
+            return (!std::mem::replace(&mut flight.is_sent, true)).then(|| flight.write.clone());
         }
         if self.queue.is_empty() {
             self.queue = desired.changes_since(&self.sent, &mut self.refused).into();
@@ -119,8 +144,12 @@ impl CatalogUploadSession {
                 self.rounds = 0;
             }
             self.sent = desired.clone();
+            if std::mem::take(&mut self.resend_due) {
+                let changes = self.changes_after_resume();
+                self.queue.extend(changes);
+            }
             if std::mem::take(&mut self.retry_due) {
-                self.queue.extend(self.interest_over_quota.then(|| self.sent.put_interest()));
+                self.queue.extend(self.is_interest_over_quota().then(|| self.sent.put_interest()));
                 self.queue.extend(self.sent.retry_refused(&mut self.refused));
             }
         }
@@ -148,8 +177,9 @@ impl CatalogUploadSession {
             return None;
         }
         self.sequence += 1;
-        self.in_flight = Some(InFlightWrite { sequence: self.sequence, subjects, completes });
-        Some(wire::Write { sequence: self.sequence, changes })
+        let write = wire::Write { sequence: self.sequence, changes };
+        self.in_flight = Some(InFlightWrite { write: write.clone(), is_sent: true, subjects, completes });
+        Some(write)
     }
 
     /// Returns the catalog and its revision once the servers have acknowledged all of it. Returns each catalog only once.
@@ -166,12 +196,13 @@ impl CatalogUploadSession {
     /// A revision at which the federation servers are known to have this trust bundle; `None` if that is not certain.
     pub(super) fn stored_revision(&self, bundle: &Bundle) -> Option<Revision> {
         let is_settled = self.synced && self.queue.is_empty() && self.in_flight.is_none();
-        (is_settled && !self.bundle_refused && self.sent.own.bundle == *bundle).then_some(self.revision)
+        (is_settled && !self.refused_parts.contains_key("bundle") && self.sent.own.bundle == *bundle)
+            .then_some(self.revision)
     }
 
     /// Processes the acknowledgement of a write.
     pub(super) fn on_written(&mut self, written: wire::Written) -> Result<CatalogWriteAck, InvalidMessage> {
-        let Some(flight) = self.in_flight.take_if(|f| f.sequence == written.sequence) else {
+        let Some(flight) = self.in_flight.take_if(|f| f.write.sequence == written.sequence) else {
             return Err(InvalidMessage::new("written.sequence", "does not match the write in flight"));
         };
         let mut out = CatalogWriteAck {
@@ -201,11 +232,11 @@ impl CatalogUploadSession {
         {
             out.services.insert(service.clone(), self.refused.get(service).cloned());
         }
-        if let Some(refusal) = out.parts.get("bundle") {
-            self.bundle_refused = refusal.is_some();
-        }
-        if let Some(refusal) = out.parts.get("namespaces") {
-            self.interest_over_quota = refusal.as_ref().is_some_and(is_retryable);
+        for (part, refusal) in &out.parts {
+            match refusal {
+                Some(refusal) => self.refused_parts.insert(part, refusal.clone()),
+                None => self.refused_parts.remove(part),
+            };
         }
         self.revision = out.revision;
         self.synced |= flight.completes;

@@ -1,12 +1,10 @@
 //! The catalog stream, which publishes this cluster's catalog in successive sessions.
 
+use super::catalog_connection::{CatalogConnection, SERVER_RESPONSE_TIMEOUT};
 use super::catalog_diff::CatalogUpload;
 use super::catalog_session::CatalogUploadSession;
 use super::catalog_status::CatalogStreamPublisher;
-use super::{
-    CLUSTER_LEASE_TTL, INITIAL_RECONNECT_BACKOFF, MAX_MESSAGE_BYTES, MAX_RECONNECT_BACKOFF,
-    STREAM_OPEN_TIMEOUT, UplinkError,
-};
+use super::{CLUSTER_LEASE_TTL, INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF, UplinkError};
 use crate::health::gateways::ExternalGatewayAddresses;
 use sealane_agent_identity::federation_client::FederationClient;
 use sealane_agent_identity::removal::RemovalSignal;
@@ -15,12 +13,11 @@ use sealane_agent_k8s::leader_election::{self, Leadership};
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
 use sealane_agent_model::gateway_state::GatewayLiveness;
 use sealane_agent_model::lanes::LaneVerdicts;
-use sealane_core::identity::{FederationId, InstanceId, SessionId};
+use sealane_core::identity::{InstanceId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterUid;
 use sealane_core::time::Revision;
 use sealane_proto::federation::v1 as wire;
-use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::export_reply::Kind as Reply;
 use sealane_proto::federation::v1::export_request::Kind as Request;
 use sealane_proto::{Wire, compat, hello};
@@ -28,17 +25,11 @@ use sealane_runtime::backoff::Backoff;
 use sealane_runtime::watch_ext;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tonic::Streaming;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a server may be silent before the agent fails over to another. A server answers heartbeats immediately, even
-/// while a write is pending. The raft leader may have missed the last answered heartbeat, so the lease TTL minus this
-/// timeout and one heartbeat interval must suffice to reach another server.
-const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The minimum time before a change that exceeded a quota is retried.
 const REFUSED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// While the agent tracks the distribution of its root certificates, one in this many heartbeats asks which clusters have
@@ -49,8 +40,6 @@ const TERM_SHIFT_BITS: u32 = 32;
 /// The retry delay while a different Kubernetes cluster is a federation member under this cluster's name. Only an operator
 /// can resolve that.
 const OTHER_CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The outgoing queue fits one write and a few heartbeats. More queued heartbeats would arrive too late to be useful.
-const OUTGOING_QUEUE_CAPACITY: usize = 4;
 
 /// The inputs and outputs of the catalog stream.
 #[derive(Debug, Clone)]
@@ -83,6 +72,12 @@ pub struct ExportLoop {
     pub removal: RemovalSignal,
 }
 
+/// The last session, which outlives its stream so that the next stream can resume it.
+struct LastSession {
+    id: SessionId,
+    upload: CatalogUploadSession,
+}
+
 /// Keeps a session open until stopped. It waits for the complete catalog first, because an incomplete one would make the
 /// servers drop exports.
 pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) {
@@ -97,6 +92,7 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
     }
     let mut leadership = inner.leadership.clone();
     let mut stale_term = StaleTermDetector::default();
+    let mut last_session = None;
     loop {
         let term = tokio::select! {
             () = stop.cancelled() => return,
@@ -112,11 +108,13 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
             () = leadership.wait_term_ended(term) => {
                 tracing::info!(term, "another replica is now the leader and publishes the catalog");
                 inner.publisher.lost("another replica exports".to_owned());
+                last_session = None;
                 continue;
             }
-            ended = inner.session() => ended,
+            ended = inner.session(&mut last_session) => ended,
         };
         let Err(error) = ended;
+        last_session = last_session.filter(|_| error.is_transient());
         let error = error.blame_expiry(&inner.store);
         if began.elapsed() > MAX_RECONNECT_BACKOFF {
             backoff.reset();
@@ -205,47 +203,47 @@ impl ExportLoop {
         CatalogUpload { own: self.own.clone(), catalog, lanes, gateways, with_routes }
     }
 
-    async fn session(&mut self) -> Result<std::convert::Infallible, UplinkError> {
+    async fn session(
+        &mut self,
+        last: &mut Option<LastSession>,
+    ) -> Result<std::convert::Infallible, UplinkError> {
         self.last_session_number += 1;
-        let id = SessionId::numbered(self.last_session_number, sealane_trust::random()?);
-        let federation = self.store.membership().federation;
-        let (sender, receiver) = mpsc::channel(OUTGOING_QUEUE_CAPACITY);
-        let mut hello = hello::hello(Some(federation));
-        hello.features.push(hello::FEATURE_ROUTES.to_owned());
+        let resume = last.as_ref().and_then(|last| Some((last.id, last.upload.acknowledged_sequence()?)));
+        let id = match resume {
+            Some((id, _)) => id.renumbered(self.last_session_number),
+            None => SessionId::numbered(self.last_session_number, sealane_trust::random()?),
+        };
+        let mut hello = hello::hello(Some(self.store.membership().federation));
+        hello.features.extend([hello::FEATURE_ROUTES, hello::FEATURE_ADMISSION_QUEUE].map(str::to_owned));
         let open = wire::Open {
             hello: Some(hello),
             session: id.0.to_vec(),
             instance: self.instance.0.to_vec(),
             uid: self.uid.as_ref().map(ToString::to_string),
+            resume: resume.map(|(_, sequence)| sequence),
         };
-        send(&sender, Request::Open(open)).await?;
-        let mut client =
-            CatalogClient::new(self.store.channel()?).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let opening = async {
-            let mut replies = client.export(ReceiverStream::new(receiver)).await?.into_inner();
-            let server = check_server_hello(next(&mut replies).await?, federation)?;
-            let digested = self.desired_upload(&server);
-            send(&sender, Request::Digests(digested.digests())).await?;
-            match next(&mut replies).await? {
-                Reply::Want(want) => Ok((replies, CatalogUploadSession::begin(digested, want)?, server)),
-                _ => Err(UplinkError::Protocol("something else than the list of wanted parts".to_owned())),
+        let mut connection = CatalogConnection::open(&self.store, open).await?;
+        let mut upload = match last.take().filter(|_| connection.resumed) {
+            Some(last) => last.upload.resume(),
+            None => {
+                let digested = self.desired_upload(&connection.server);
+                let want = connection.compare(digested.digests()).await?;
+                CatalogUploadSession::begin(digested, want)?
             }
         };
-        let (replies, session, server) = timeout(STREAM_OPEN_TIMEOUT, opening)
-            .await
-            .unwrap_or(Err(UplinkError::Timeout(STREAM_OPEN_TIMEOUT)))?;
-        self.publisher.opened(id, hello::has_feature(&server, hello::FEATURE_ROUTES));
+        self.publisher.opened(id, hello::has_feature(&connection.server, hello::FEATURE_ROUTES));
         self.removal.clear();
-        tracing::info!(session = %id, "the session with the federation is open");
-        self.run_session(session, server, sender, replies).await
+        tracing::info!(session = %id, resumed = connection.resumed, "the session with the federation is open");
+        let is_resumable = hello::has_feature(&connection.server, hello::FEATURE_SESSION_RESUME);
+        let ended = self.run_session(&mut upload, connection).await;
+        *last = is_resumable.then_some(LastSession { id, upload });
+        ended
     }
 
     async fn run_session(
         &mut self,
-        mut session: CatalogUploadSession,
-        server: wire::Hello,
-        sender: mpsc::Sender<wire::ExportRequest>,
-        mut replies: Streaming<wire::ExportReply>,
+        session: &mut CatalogUploadSession,
+        mut connection: CatalogConnection,
     ) -> Result<std::convert::Infallible, UplinkError> {
         let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -254,36 +252,36 @@ impl ExportLoop {
         let mut stored = StoredBundle::default();
         let mut last_received = Instant::now();
         loop {
-            let desired = self.desired_upload(&server);
+            let desired = self.desired_upload(&connection.server);
             // Publish which exports the servers have acknowledged both before and after building the next write: a catalog
             // change may turn out to need no write at all.
-            self.acknowledge(&mut session);
-            stored.update(&session, &desired.own.bundle);
+            self.acknowledge(session);
+            stored.update(session, &desired.own.bundle);
             if let Some(mut write) = session.next_write(&desired) {
-                if !hello::has_feature(&server, hello::FEATURE_LONG_NAMES) {
+                if !hello::has_feature(&connection.server, hello::FEATURE_LONG_NAMES) {
                     compat::downgrade_catalog_write(&mut write);
                 }
-                send(&sender, Request::Write(write)).await?;
+                connection.send(Request::Write(write)).await?;
             }
-            self.acknowledge(&mut session);
+            self.acknowledge(session);
             tokio::select! {
                 // Handle replies before the timeout, in case this process was paused. Heartbeats precede changes, so
                 // constant changes cannot starve heartbeats.
                 biased;
-                reply = next(&mut replies) => {
+                reply = connection.next() => {
                     last_received = Instant::now();
                     let reply = reply?;
                     if let Some((sequence, missing)) = stored.holders(&reply) {
                         self.publisher.set_bundle_holders(sequence, missing);
                     }
-                    self.on_reply(&mut session, reply)?;
+                    self.on_reply(session, reply)?;
                 }
                 () = sleep_until(last_received + SERVER_RESPONSE_TIMEOUT) => return Err(UplinkError::Timeout(SERVER_RESPONSE_TIMEOUT)),
                 _ = heartbeat.tick() => {
                     beats += 1;
                     let query_holders = self.roots.borrow().track_holders && beats % HEARTBEATS_PER_HOLDER_QUERY == 1;
                     let published = stored.0.filter(|_| query_holders).map(|(_, revision)| revision.to_wire());
-                    send(&sender, Request::Heartbeat(wire::Heartbeat { number: beats, published })).await?;
+                    connection.send(Request::Heartbeat(wire::Heartbeat { number: beats, published })).await?;
                 }
                 _ = retry_timer.tick() => session.retry_due(),
                 changed = self.catalog.changed() => changed.map_err(|_| UplinkError::Ended)?,
@@ -321,7 +319,7 @@ impl ExportLoop {
                 }
                 Ok(())
             }
-            Reply::Opened(_) | Reply::Want(_) => {
+            Reply::Opened(_) | Reply::Want(_) | Reply::Queued(_) => {
                 Err(UplinkError::Protocol("duplicate opening message".to_owned()))
             }
         }
@@ -345,39 +343,6 @@ impl StoredBundle {
         let (sequence, revision) = self.0?;
         (holders.published == Some(revision.to_wire())).then(|| (sequence, holders.missing.clone()))
     }
-}
-
-/// Validates the server's hello.
-fn check_server_hello(reply: Reply, federation: FederationId) -> Result<wire::Hello, UplinkError> {
-    let Reply::Opened(opened) = reply else {
-        return Err(UplinkError::Protocol("something else than an opening message".to_owned()));
-    };
-    let server_hello = opened.hello.unwrap_or_default();
-    hello::negotiate(&hello::hello(None), &server_hello)
-        .map_err(sealane_agent_model::view::ViewError::from)?;
-    match hello::federation(&server_hello)? {
-        Some(id) if id == federation => Ok(server_hello),
-        found => Err(sealane_agent_model::view::ViewError::WrongFederation {
-            found: found.map_or_else(|| "none".to_owned(), |id| id.to_string()),
-            pinned: federation,
-        }
-        .into()),
-    }
-}
-
-async fn send(sender: &mpsc::Sender<wire::ExportRequest>, kind: Request) -> Result<(), UplinkError> {
-    let message = wire::ExportRequest { kind: Some(kind) };
-    // A connection that accepts no message within the response timeout counts as dead.
-    match timeout(SERVER_RESPONSE_TIMEOUT, sender.send(message)).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(UplinkError::Ended),
-        Err(_) => Err(UplinkError::Timeout(SERVER_RESPONSE_TIMEOUT)),
-    }
-}
-
-async fn next(replies: &mut Streaming<wire::ExportReply>) -> Result<Reply, UplinkError> {
-    let message = replies.message().await?.ok_or(UplinkError::Ended)?;
-    message.kind.ok_or_else(|| UplinkError::Protocol("an empty message".to_owned()))
 }
 
 #[cfg(test)]

@@ -325,7 +325,7 @@ fn subscribed() -> wire::WatchReply {
 
 async fn opened(stream_end: &mut ScriptedExportStream) -> (Vec<u8>, wire::Digests) {
     let Some(export_request::Kind::Open(open)) = stream_end.next().await.kind else { panic!("no open") };
-    let opened = export_reply::Kind::Opened(wire::Opened { hello: greeting() });
+    let opened = export_reply::Kind::Opened(wire::Opened { hello: greeting(), resumed: false });
     stream_end.reply(wire::ExportReply { kind: Some(opened) }).await;
     let Some(export_request::Kind::Digests(digests)) = stream_end.next().await.kind else {
         panic!("no digests")
@@ -370,6 +370,40 @@ async fn unacknowledged_write_is_resolved_by_next_sessions_digests() {
     second.reply(wire::ExportReply { kind: Some(export_reply::Kind::Written(written)) }).await;
     let expected = BTreeMap::from([(name("shop/a"), refusal)]);
     until("the refusal is told", || **refused.borrow() == expected).await;
+}
+
+#[tokio::test]
+async fn queued_agent_sends_heartbeats_and_resumes_until_a_server_rejects_its_write() {
+    use export_reply::Kind as Reply;
+    let reply = |kind| wire::ExportReply { kind: Some(kind) };
+    let mut script = UplinkFixture::begin(Duration::from_secs(600)).await;
+    let _exporting = script.exporting(catalog(&[("shop/a", shard(&["a-0"]))]));
+    let mut accept = async || {
+        let mut stream_end = script.export().await;
+        let Some(export_request::Kind::Open(open)) = stream_end.next().await.kind else { panic!("no open") };
+        stream_end.reply(reply(Reply::Queued(wire::Queued {}))).await;
+        assert!(matches!(stream_end.next().await.kind, Some(export_request::Kind::Heartbeat(_))));
+        let features = vec![hello::FEATURE_SESSION_RESUME.to_owned()];
+        let hello = greeting().map(|hello| wire::Hello { features, ..hello });
+        stream_end.reply(reply(Reply::Opened(wire::Opened { hello, resumed: open.resume.is_some() }))).await;
+        (stream_end, open)
+    };
+    let (mut first, original) = accept().await;
+    assert!(matches!(first.next().await.kind, Some(export_request::Kind::Digests(_))));
+    first.reply(reply(Reply::Want(wire::Want::default()))).await;
+    let sequence = next_write(&mut first).await.sequence;
+    let written = wire::Written { sequence, revision: Some(at(9).to_wire()), result: None };
+    first.reply(reply(Reply::Written(written))).await;
+    first.answers.send(Err(Refused::unavailable("shutting down"))).await.unwrap();
+
+    let (mut second, open) = accept().await;
+    assert_eq!((open.resume, &open.session[8..]), (Some(1), &original.session[8..]));
+    assert_eq!(next_write(&mut second).await.sequence, 2);
+    second.answers.send(Err(Refused::invalid_argument("changes[0]: is invalid"))).await.unwrap();
+
+    let (_third, open) = accept().await;
+    assert_eq!(open.resume, None);
+    assert_ne!(open.session[8..], original.session[8..]);
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use super::data_dir::ServerDirectory;
 use super::{membership, metrics_listener};
+use crate::admission::AdmissionControl;
 use crate::bundle_endpoint::{self, BundleEndpointConfig};
 use crate::context::{self, ServerContext};
 use crate::history::ChangeHistory;
@@ -257,7 +258,7 @@ async fn assemble(directory: &ServerDirectory, settings: ServerSettings) -> anyh
         metrics,
         reads: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_READS)),
         backups: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_BACKUPS)),
-        digest_comparisons: Arc::new(Semaphore::new(1)),
+        admission: AdmissionControl::default(),
         changes: Arc::new(Semaphore::new(1)),
         started_at: (clock::now(), Instant::now()),
         drain: CancellationToken::new(),

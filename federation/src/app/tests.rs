@@ -1,5 +1,6 @@
 //! Tests of whole in-process servers on loopback with real TLS, as agents, administrators and programs see them.
 
+mod admission;
 mod api;
 mod ask;
 mod events;

@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 const HEARTBEAT_RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A follower fetches the leader's table of last agent contacts once in this many lease ticks.
 const TICKS_PER_TABLE_FETCH: u32 = 4;
+/// A longer time without contact to a leader is an outage, after which agents are in a long backoff. An election takes less.
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 /// Maximum stored size of an agent's error text, including the count of omitted errors.
 const MAX_ERROR_BYTES: usize = service_errors::MAX_REPORT_BYTES + 96;
 /// Maximum stored length of an agent's version.
@@ -85,8 +87,9 @@ struct LeaseManagerState {
     /// The table of agent contacts last fetched from the leader.
     from_leader: AgentContacts,
     suspected: Option<Instant>,
-    /// Heartbeats and applied revisions to relay to the leader.
+    /// Heartbeats, waiting agents and applied revisions to relay to the leader.
     pending_heartbeats: BTreeMap<ClusterId, SessionId>,
+    pending_waiting: BTreeMap<ClusterId, SessionId>,
     pending_applied: BTreeSet<ClusterId>,
     /// The raft term in which this follower last queued all agents' applied revisions for relaying to the leader.
     term: u64,
@@ -97,6 +100,8 @@ struct LeaseManagerState {
     clocks: BTreeMap<ServerId, ClockReading>,
     /// The last time this server was the leader or got a reply from the leader.
     last_leader_contact: Option<Instant>,
+    /// When this server last saw an outage. Its own start counts as one.
+    last_outage: super::MonotonicTime,
 }
 
 impl fmt::Debug for LeaseManager {
@@ -131,10 +136,21 @@ impl LeaseManager {
             tracker.contact(cluster, me).last_heartbeat = Some(Instant::now());
             if tracker.leases.leader_term().is_none() {
                 tracker.pending_heartbeats.insert(cluster, session);
+                tracker.pending_waiting.remove(&cluster);
             }
             tracker.leases.on_heartbeat(self.now(), cluster, session)
         };
         self.propose(action);
+    }
+
+    /// Records that a cluster's agent waits for this server to open its session.
+    pub fn on_waiting(&self, cluster: ClusterId) {
+        let machine = self.0.parts.replica.state();
+        let session = machine.1.state.clusters.get(&cluster).and_then(|cluster| cluster.session.as_ref());
+        let Some(session) = session else { return };
+        let mut tracker = self.lock_state();
+        tracker.pending_waiting.insert(cluster, session.id);
+        tracker.leases.on_waiting(self.now(), cluster, session.id);
     }
 
     /// Records a connected agent's applied revision and error text. Returns whether the error text changed.
@@ -254,6 +270,10 @@ impl LeaseManager {
                 SessionId(session),
             ));
         }
+        for waiting in beat.waiting {
+            let Ok(session) = waiting.session.as_slice().try_into() else { continue };
+            tracker.leases.on_waiting(now, ClusterId(waiting.cluster), SessionId(session));
+        }
         for applied in beat.applied.into_iter().filter(|a| member(a.cluster)) {
             let cluster = ClusterId(applied.cluster);
             let Some(revision) = applied.revision.and_then(|r| Revision::from_wire(r).ok()) else { continue };
@@ -323,6 +343,9 @@ impl LeaseManager {
             tracker.pending_heartbeats.clear();
         }
         tracker.own.retain(|id, _| state.clusters.contains_key(id));
+        if tracker.last_leader_contact.is_none_or(|contact| contact.elapsed() > OUTAGE_THRESHOLD) {
+            tracker.last_outage = self.now();
+        }
         if status.is_leader() {
             tracker.last_leader_contact = Some(Instant::now());
             tracker.servers.retain(|id, _| state.servers.contains_key(id));
@@ -338,12 +361,15 @@ impl LeaseManager {
             }
             if tracker.leases.leader_term() != Some(status.term) {
                 tracker.leases.lead(self.now(), status.term, state);
+                let last_outage = tracker.last_outage;
+                tracker.leases.on_outage(last_outage);
                 tracker.adopt_leader_table();
             }
             let before = tracker.leases.suspected();
             let actions = tracker.leases.tick(self.now(), state);
             let after = tracker.leases.suspected();
-            (tracker.pending_heartbeats, tracker.pending_applied) = Default::default();
+            (tracker.pending_heartbeats, tracker.pending_waiting, tracker.pending_applied) =
+                Default::default();
             drop(tracker);
             log_suspicion_change(before.is_some(), after.is_some());
             self.propose(actions);
@@ -358,8 +384,11 @@ impl LeaseManager {
         tracker.ticks = tracker.ticks.wrapping_add(1);
         let table =
             tracker.ticks.is_multiple_of(TICKS_PER_TABLE_FETCH) || !self.0.parts.writer.clock().is_agreed();
-        (table || !tracker.pending_heartbeats.is_empty() || !tracker.pending_applied.is_empty())
-            .then(|| (leader, tracker.batch(table)))
+        (table
+            || !tracker.pending_heartbeats.is_empty()
+            || !tracker.pending_waiting.is_empty()
+            || !tracker.pending_applied.is_empty())
+        .then(|| (leader, tracker.batch(table)))
     }
 
     async fn report_to_leader(&self, leader: ServerId, batch: pb::BeatRequest) {
@@ -456,11 +485,15 @@ impl LeaseManagerState {
     }
 
     fn batch(&mut self, table: bool) -> pb::BeatRequest {
-        let heartbeats = std::mem::take(&mut self.pending_heartbeats).into_iter();
+        let take = |sessions: &mut BTreeMap<ClusterId, SessionId>| {
+            let sessions = std::mem::take(sessions).into_iter();
+            sessions.map(|(c, s)| pb::Heard { cluster: c.0, session: s.0.to_vec() }).collect()
+        };
         let (now, max) = (Instant::now(), MAX_TOTAL_ERROR_BYTES / self.pending_applied.len().max(1));
         let applied = std::mem::take(&mut self.pending_applied).into_iter();
         pb::BeatRequest {
-            heard: heartbeats.map(|(c, s)| pb::Heard { cluster: c.0, session: s.0.to_vec() }).collect(),
+            heard: take(&mut self.pending_heartbeats),
+            waiting: take(&mut self.pending_waiting),
             applied: applied.filter_map(|c| to_applied(c, self.own.get(&c)?, now, max)).collect(),
             table,
             now_ms: Some(clock::now().0),

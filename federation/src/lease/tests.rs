@@ -100,6 +100,10 @@ impl LeaseFixture {
     }
 }
 
+fn close(n: u64) -> LeaseAction {
+    LeaseAction::Close(ClusterId(n), session(n))
+}
+
 fn lapse(n: u64) -> LeaseAction {
     LeaseAction::Lapse(ClusterId(n), session(n))
 }
@@ -147,12 +151,51 @@ fn heartbeat_of_unknown_session_renews_nothing() {
 #[test]
 fn mass_silence_triggers_self_suspicion_until_heartbeats_return() {
     let mut bench = LeaseFixture::new(3);
-    let close = |n| LeaseAction::Close(ClusterId(n), session(n));
     let actions = bench.run(LEASE_TTL * 4, &[1]);
     assert_eq!(actions, [close(2), close(3)], "two of three: suspected, nothing lapses");
     assert!(bench.leases.suspected().is_some());
-    assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)], "one came back, so the other is gone indeed");
+    assert_eq!(bench.run(ms(250), &[1, 2]), []);
     assert_eq!(bench.leases.suspected(), None);
+    assert_eq!(bench.run(RECONNECT_GRACE_PERIOD - ms(500), &[1, 2]), [], "the other may be in its backoff");
+    assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)], "one came back, so the other is gone indeed");
+}
+
+#[test]
+fn after_an_outage_leases_last_until_every_agent_could_reconnect() {
+    let mut bench = LeaseFixture::new(3);
+    bench.leases.on_outage(bench.now);
+    assert_eq!(bench.run(RECONNECT_GRACE_PERIOD - ms(250), &[1, 2]), [close(3)]);
+    assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)]);
+}
+
+#[test]
+fn waiting_agents_keep_their_leases_while_a_dead_cluster_loses_its_own() {
+    for (clusters, ttl) in [(3, LEASE_TTL), (20, OVERLOAD_LEASE_TTL)] {
+        let (mut bench, mut expired) = (LeaseFixture::new(clusters), Vec::new());
+        for round in 1..=24 {
+            // A rejected agent returns after its backoff.
+            for n in (2..=clusters).filter(|_| round % 2 == 1) {
+                bench.leases.on_waiting(bench.now, ClusterId(n), session(n));
+            }
+            let lapses =
+                bench.run(LEASE_TTL, &[]).into_iter().filter(|a| matches!(a, LeaseAction::Lapse(..)));
+            expired.extend(lapses.map(|action| (LEASE_TTL * round, action)));
+            assert_eq!(bench.leases.suspected(), None);
+        }
+        assert_eq!(expired, [(ttl, lapse(1))]);
+    }
+}
+
+#[test]
+fn a_wait_prolongs_a_lease_only_for_the_grace_period_and_until_the_next_heartbeat() {
+    let mut bench = LeaseFixture::new(5);
+    for n in [4, 5] {
+        bench.leases.on_waiting(bench.now, ClusterId(n), session(n));
+    }
+    bench.leases.on_heartbeat(bench.now, ClusterId(4), session(4));
+    assert_eq!(bench.run(LEASE_TTL, &[1, 2, 3]), [lapse(4), close(5)]);
+    assert_eq!(bench.run(WAITING_GRACE_PERIOD - LEASE_TTL - ms(250), &[1, 2, 3]), []);
+    assert_eq!(bench.run(ms(250), &[1, 2, 3]), [lapse(5)]);
 }
 
 #[test]
@@ -163,7 +206,6 @@ fn staggered_heartbeats_do_not_bypass_self_suspicion() {
     assert_eq!(bench.run(ms(250), &[2, 3, 4]), []);
     assert_eq!(bench.run(ms(250), &[3, 4]), []);
     assert_eq!(bench.run(ms(500), &[4]), []);
-    let close = |n| LeaseAction::Close(ClusterId(n), session(n));
     assert_eq!(bench.run(LEASE_TTL * 2, &[]), [close(1), close(2), close(3), close(4)]);
     assert!(bench.leases.suspected().is_some());
 }

@@ -1,6 +1,6 @@
 //! The stream by which an agent publishes its cluster's catalog.
 
-use super::export::{ExportStreamHandler, OpenedSessionCell};
+use super::export::{DigestCache, ExportStreamHandler, OpenedSessionCell};
 use super::stream_limit::ClusterStreamLimiter;
 use crate::context::ServerContext;
 use crate::metrics::RpcKind;
@@ -22,13 +22,14 @@ const REPLY_BUFFER_SIZE: usize = 64;
 pub struct CatalogService {
     serving: ServerContext,
     streams: ClusterStreamLimiter,
+    digests: DigestCache,
 }
 
 impl CatalogService {
     /// Creates the `Catalog` gRPC service.
     #[must_use]
     pub fn new(serving: ServerContext) -> Self {
-        CatalogService { serving, streams: ClusterStreamLimiter::default() }
+        CatalogService { serving, streams: ClusterStreamLimiter::default(), digests: DigestCache::default() }
     }
 }
 
@@ -48,12 +49,12 @@ impl Catalog for CatalogService {
         let (answers, stream) = mpsc::channel(REPLY_BUFFER_SIZE);
         let serving = self.serving.clone();
         let guard = serving.metrics.stream(RpcKind::Export);
-        let requests = request.into_inner();
+        let (requests, digests) = (request.into_inner(), self.digests.clone());
         tokio::spawn(async move {
             let _ends_with_it = (guard, stream_permit);
             let (cluster, id, opened) = (agent.name.clone(), agent.id, OpenedSessionCell::default());
             tokio::select! {
-                ended = ExportStreamHandler::new(serving.clone(), agent, requests, answers.clone(), opened.clone()).run() => {
+                ended = ExportStreamHandler::new(serving.clone(), agent, requests, answers.clone(), opened.clone(), digests).run() => {
                     if let Err(status) = ended {
                         tracing::info!(%cluster, reason = status.message(), "export stream ended");
                         serving.metrics.error(RpcKind::Export);

@@ -311,7 +311,8 @@ impl WatchStreamHandler {
     /// member.
     async fn watcher(&self) -> Result<ViewSubscription, Status> {
         let latest = latest_state(&self.serving.replica);
-        let watching = self.serving.publisher.watch_async(self.agent.id, latest).await;
+        let watching = self.serving.publisher.watch_async(self.agent.id, latest);
+        let watching = self.serving.admission.count_waiting(self.agent.id, watching).await;
         watching.map_err(|e| Status::internal(e.to_string()))?.map_err(|gone| self.removed(gone))
     }
 

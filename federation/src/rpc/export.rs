@@ -3,8 +3,14 @@
 //! Writes are pipelined up to `MAX_IN_FLIGHT_WRITES`, and answered in order once applied. A write interrupted by an election
 //! is retried after all earlier ones are answered. The state deduplicates by sequence number.
 
+mod digests;
+mod open;
+
+pub(super) use digests::DigestCache;
+
 use super::leader_timeout::LeaderlessTimer;
 use super::{AuthenticatedAgent, invalid, refused, unexpected};
+use crate::admission::AgentTimeout;
 use crate::context::ServerContext;
 use crate::identity::expiry;
 use crate::replication::writer::{CommittedWrite, WriteError};
@@ -12,33 +18,25 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, StreamExt};
 use sealane_core::command::{Action, CatalogChange, LONG_NAMES_VERSION, MAX_CATALOG_CHANGES};
-use sealane_core::identity::{InstanceId, SessionId};
-use sealane_core::name::ServiceKey;
-use sealane_core::reply::{CatalogError, Reply, SessionError};
-use sealane_core::state::{Cluster, State};
-use sealane_proto::convert::field;
+use sealane_core::identity::SessionId;
+use sealane_core::reply::{CatalogError, Reply};
+use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::export_reply::Kind as Answer;
 use sealane_proto::federation::v1::export_request::Kind;
-use sealane_proto::{Wire, digest, hello};
 use sealane_trust::clock;
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-/// Timeout for the agent's `Open` message, the first on an export stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle timeout of an export stream. It is several heartbeats longer than the lease TTL.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum pipelined writes: enough to keep a fast writer busy during a quorum round trip.
 const MAX_IN_FLIGHT_WRITES: usize = 32;
 /// Certificate expiry warnings go out once in this many heartbeats, about once a minute.
 const HEARTBEATS_PER_EXPIRY_WARNING: u64 = 60;
-/// How long this server may take to apply a write that it acknowledged.
-const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct ExportStreamHandler {
     serving: ServerContext,
@@ -46,6 +44,8 @@ pub(super) struct ExportStreamHandler {
     requests: Streaming<pb::ExportRequest>,
     answers: mpsc::Sender<Result<pb::ExportReply, Status>>,
     opened: OpenedSessionCell,
+    digests: DigestCache,
+    agent_timeout: AgentTimeout,
     /// Whether the agent supports long cluster names, but was told that the federation does not yet.
     long_names_withheld: bool,
     /// Whether the agent can send routes, but was told that the federation does not store them yet.
@@ -72,6 +72,7 @@ impl ExportStreamHandler {
         requests: Streaming<pb::ExportRequest>,
         answers: mpsc::Sender<Result<pb::ExportReply, Status>>,
         opened: OpenedSessionCell,
+        digests: DigestCache,
     ) -> Self {
         ExportStreamHandler {
             serving,
@@ -79,6 +80,8 @@ impl ExportStreamHandler {
             requests,
             answers,
             opened,
+            digests,
+            agent_timeout: AgentTimeout::FiveSeconds,
             long_names_withheld: false,
             routes_withheld: false,
             leaderless: LeaderlessTimer::default(),
@@ -95,13 +98,13 @@ impl ExportStreamHandler {
             let has_capacity = window.len() < MAX_IN_FLIGHT_WRITES;
             tokio::select! {
                 biased;
-                () = self.serving.drain.cancelled() => return Err(Status::unavailable("this server is shutting down")),
+                () = self.serving.drain.cancelled() => return Err(shutdown_status()),
                 attempt = async { retrying.as_mut().expect("guarded").await }, if retrying.is_some() => {
                     retrying = None;
                     self.reply_to_write(attempt).await?;
                 }
                 Some(attempt) = window.next(), if retrying.is_none() => match needs_retry(&attempt) {
-                    true => retrying = Some(retry(self.serving.clone(), attempt)),
+                    true => retrying = Some(self.retry(attempt)),
                     false => self.reply_to_write(attempt).await?,
                 },
                 message = self.requests.message(), if has_capacity => {
@@ -111,10 +114,7 @@ impl ExportStreamHandler {
                         None => return self.finish(window, retrying).await,
                     }
                 }
-                () = tokio::time::sleep_until(last_received + IDLE_TIMEOUT), if has_capacity => {
-                    return Err(Status::deadline_exceeded("the agent sent nothing for 15 s, but must send a heartbeat \
-                                                          every second"));
-                }
+                () = tokio::time::sleep_until(last_received + IDLE_TIMEOUT), if has_capacity => return Err(idle_status()),
             }
         }
     }
@@ -129,8 +129,7 @@ impl ExportStreamHandler {
             self.reply_to_write(retrying.await).await?;
         }
         while let Some(attempt) = window.next().await {
-            let attempt =
-                if needs_retry(&attempt) { retry(self.serving.clone(), attempt).await } else { attempt };
+            let attempt = if needs_retry(&attempt) { self.retry(attempt).await } else { attempt };
             self.reply_to_write(attempt).await?;
         }
         Ok(())
@@ -139,57 +138,6 @@ impl ExportStreamHandler {
     async fn send(&self, kind: Answer) -> Result<(), Status> {
         let sent = self.answers.send(Ok(pb::ExportReply { kind: Some(kind) })).await;
         sent.map_err(|_| Status::cancelled("the client disconnected"))
-    }
-
-    async fn open(&mut self) -> Result<SessionId, Status> {
-        let late = |_| Status::deadline_exceeded("the agent did not send `open` in time");
-        let first = timeout(OPEN_TIMEOUT, self.requests.message()).await.map_err(late)??;
-        let Some(pb::ExportRequest { kind: Some(Kind::Open(open)) }) = first else {
-            return Err(Status::invalid_argument("the first message of an export stream must be `open`"));
-        };
-        self.serving.check_disk_space()?;
-        let hello = self.serving.negotiate_hello(open.hello.as_ref())?;
-        let is_withheld = |feature| {
-            open.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, feature))
-                && !hello::has_feature(&hello, feature)
-        };
-        self.long_names_withheld = is_withheld(hello::FEATURE_LONG_NAMES);
-        self.routes_withheld = is_withheld(hello::FEATURE_ROUTES);
-        let session = SessionId(field::id(&open.session, "session").map_err(|e| invalid(&e))?);
-        let instance = InstanceId(field::id(&open.instance, "instance").map_err(|e| invalid(&e))?);
-        let uid = field::optional_name(open.uid.as_deref(), "uid").map_err(|e| invalid(&e))?;
-        // Drop the Kubernetes cluster's UID if the federation is below command version 2, which cannot store it.
-        let uid = uid.filter(|_| self.serving.replica.state().1.state.meta.cluster_version >= 2);
-        let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid, resume: None };
-        let written = self.serving.writer.write(Some(self.agent.principal()), action).await?;
-        match written.reply {
-            // An export stream opens only one session, so storing its id in the `OnceLock` cannot fail.
-            Reply::Session(Ok(())) => self.opened.set(session).unwrap_or_default(),
-            Reply::Session(Err(error @ SessionError::NotMember)) => {
-                return Err(Status::permission_denied(error.to_string()));
-            }
-            Reply::Session(Err(SessionError::ClusterUidMismatch(other))) => {
-                tracing::warn!(cluster = %self.agent.name, %instance, reason = %other, "refused to open a session");
-                return Err(Status::failed_precondition(format!("other-cluster: {other}")));
-            }
-            Reply::Session(Err(error)) => {
-                tracing::warn!(cluster = %self.agent.name, %instance, reason = %error, "refused to open a session");
-                return Err(Status::failed_precondition(format!("held: {error}")));
-            }
-            Reply::Refused(refusal) => return Err(refused(&refusal)),
-            _ => return Err(unexpected()),
-        }
-        // Wait until this server has applied the command that opened the session. The agent's catalog digests are compared
-        // with this server's state, which must include the session.
-        let seen =
-            self.serving.replica.wait_applied(written.index, Instant::now() + LOCAL_APPLY_TIMEOUT).await;
-        seen.map_err(|_| {
-            Status::unavailable("this server has not caught up with the others: try another server")
-        })?;
-        self.serving.leasing.on_heartbeat(self.agent.id, session);
-        tracing::info!(cluster = %self.agent.name, %session, %instance, "opened a session");
-        self.send(Answer::Opened(pb::Opened { hello: Some(hello) })).await?;
-        Ok(session)
     }
 
     async fn handle_request(
@@ -218,10 +166,8 @@ impl ExportStreamHandler {
             Some(Kind::Write(write)) => {
                 let (sequence, command) = self.command(session, write)?;
                 let writer = self.serving.writer.clone();
-                window.push_back(Box::pin(async move {
-                    let result = writer.attempt(command.clone()).await;
-                    WriteAttempt { sequence, command, result }
-                }));
+                let write = move |command| async move { writer.attempt(command).await };
+                window.push_back(self.submit(sequence, command, write));
                 Ok(())
             }
             Some(Kind::Open(_)) => Err(Status::invalid_argument("the session is already open")),
@@ -287,18 +233,37 @@ impl ExportStreamHandler {
     }
 
     /// Compares the agent's catalog digests with the replicated state, and returns the parts that the agent must resend.
-    /// Runs on a blocking thread, because a large catalog takes a while.
-    async fn want(&self, digests: pb::Digests) -> Result<pb::Want, Status> {
-        let permit = self.serving.digest_comparisons.clone().acquire_owned().await;
-        let (machine, id) = (self.serving.replica.state(), self.agent.id);
-        let compared = tokio::task::spawn_blocking(move || {
-            let (_permit, state) = (permit, &machine.1.state);
-            state.clusters.get(&id).map(|cluster| diff_digests(state, cluster, digests))
-        });
-        let compared = compared.await.map_err(|e| Status::internal(e.to_string()))?;
-        compared.unwrap_or_else(|| {
-            Err(self.serving.removal_status(&self.agent, "the cluster was removed".to_owned()))
+    async fn want(&mut self, digests: pb::Digests) -> Result<pb::Want, Status> {
+        let comparison = self.digests.clone().compare(self.serving.state(), self.agent.id, digests);
+        let want = self.keep_waiting(comparison).await??;
+        want.ok_or_else(|| self.serving.removal_status(&self.agent, "the cluster was removed".to_owned()))
+    }
+
+    /// Passes a command to `write` when the admission control allows it.
+    fn submit<F>(
+        &self,
+        sequence: u64,
+        command: Bytes,
+        write: impl FnOnce(Bytes) -> F,
+    ) -> BoxFuture<'static, WriteAttempt>
+    where
+        F: Future<Output = Result<CommittedWrite, WriteError>> + Send + 'static,
+    {
+        let (admission, cluster, write) =
+            (self.serving.admission.clone(), self.agent.id, write(command.clone()));
+        Box::pin(async move {
+            let result = admission.admit_write(cluster, command.len(), write).await;
+            WriteAttempt { sequence, command, result: result.unwrap_or(Err(WriteError::Unknown)) }
         })
+    }
+
+    fn retry(&self, attempt: WriteAttempt) -> BoxFuture<'static, WriteAttempt> {
+        let writer = self.serving.writer.clone();
+        self.submit(
+            attempt.sequence,
+            attempt.command,
+            move |command| async move { writer.retry(command).await },
+        )
     }
 
     /// Sends the agent the result of a completed catalog write.
@@ -317,33 +282,6 @@ impl ExportStreamHandler {
     }
 }
 
-/// The parts of a cluster's catalog whose digests differ from the state's.
-fn diff_digests(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::Want, Status> {
-    let mut seen = BTreeSet::new();
-    let mut shards = Vec::new();
-    for shard in digests.shards {
-        let service: ServiceKey =
-            field::required(shard.service, "shards.service").map_err(|e| invalid(&e))?;
-        let theirs = field::hash(&shard.digest, "shards.digest").map_err(|e| invalid(&e))?;
-        if !seen.insert(service.clone()) {
-            return Err(Status::invalid_argument(format!("shards: {service} is there twice")));
-        }
-        let ours = state.shard(&service, cluster.id).map(|s| digest::of_shard(s));
-        if ours != Some(theirs) {
-            shards.push(service.to_wire());
-        }
-    }
-    let differs = |theirs: &[u8], ours: [u8; 32]| theirs != ours.as_slice();
-    let Cluster { network, locality, probes, gateways, bundle, interest, .. } = cluster;
-    Ok(pb::Want {
-        shards,
-        profile: differs(&digests.profile, digest::profile(network, locality, probes)),
-        gateways: differs(&digests.gateways, digest::gateways(gateways)),
-        bundle: differs(&digests.bundle, digest::bundle(bundle.as_deref())),
-        interest: differs(&digests.interest, digest::interest(interest)),
-    })
-}
-
 /// Whether a write failed but may succeed now that all earlier ones are applied.
 fn needs_retry(attempt: &WriteAttempt) -> bool {
     match &attempt.result {
@@ -352,11 +290,12 @@ fn needs_retry(attempt: &WriteAttempt) -> bool {
     }
 }
 
-fn retry(serving: ServerContext, attempt: WriteAttempt) -> BoxFuture<'static, WriteAttempt> {
-    Box::pin(async move {
-        let result = serving.writer.retry(attempt.command.clone()).await;
-        WriteAttempt { result, ..attempt }
-    })
+fn shutdown_status() -> Status {
+    Status::unavailable("this server is shutting down")
+}
+
+fn idle_status() -> Status {
+    Status::deadline_exceeded("the agent sent nothing for 15 s, but must send a heartbeat every second")
 }
 
 fn catalog_error_status(error: &CatalogError) -> Status {

@@ -51,6 +51,7 @@ impl RawCatalogSession {
             session: session.to_vec(),
             instance: instance.to_vec(),
             uid: None,
+            resume: None,
         };
         send(&requests, Request::Open(open)).await?;
         let replies = CatalogClient::new(channel).export(ReceiverStream::new(outgoing)).await?.into_inner();

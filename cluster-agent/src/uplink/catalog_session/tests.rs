@@ -82,6 +82,30 @@ fn session_answers_want_and_then_sends_changes() {
 }
 
 #[test]
+fn resumed_session_repeats_its_open_write_and_resends_only_lanes_and_refused_changes() {
+    let start = upload(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&["b-0"]))]);
+    let shards = vec![name::<ServiceKey>("shop/b").to_wire()];
+    let want = wire::Want { shards, interest: true, ..wire::Want::default() };
+    let mut session = CatalogUploadSession::begin(start.clone(), want).unwrap();
+    session.next_write(&start).unwrap();
+    assert_eq!(session.acknowledged_sequence(), None);
+    let refusal = Refusal { code: RefusalCode::Forbidden, message: "not granted".to_owned() };
+    session.on_written(written(1, vec![(1, refusal.clone()), (2, refusal)])).unwrap();
+    let lanes = Arc::new([(name("west"), (LaneVerdict::Down, None))].into());
+    let later = CatalogUpload { lanes, ..start };
+    let lost = session.next_write(&later).unwrap();
+    assert_eq!(session.acknowledged_sequence(), Some(1));
+
+    let mut session = session.resume();
+    assert_eq!([session.next_write(&later), session.next_write(&later)], [Some(lost), None]);
+    assert!(session.on_written(written(2, vec![])).unwrap().synced);
+    let resent = ["lanes 1", "interest", "export shop/b", "retain shop/b 1", "put shop/b 1"];
+    assert_eq!(summarize_write(session.next_write(&later)), resent);
+    session.on_written(written(3, vec![])).unwrap();
+    assert_eq!(summarize_write(session.resume().next_write(&later)), ["lanes 1"]);
+}
+
+#[test]
 fn new_roots_are_sent_and_count_once_acknowledged() {
     let start = upload(&[]);
     let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();

@@ -73,7 +73,7 @@ pub(super) struct TestServers {
     pub(super) dir: TempDir,
     pub(super) servers: BTreeMap<u64, RunningServer>,
     bundle: Bundle,
-    federation: FederationId,
+    pub(super) federation: FederationId,
     pub(super) admin: TlsIdentity,
 }
 
@@ -469,13 +469,22 @@ impl TestSession {
         session: u8,
         instance: u8,
     ) -> Result<Self, Status> {
-        let (requests, stream) = mpsc::channel(256);
         let open = pb::Open {
             hello: Some(hello::hello(Some(bench.federation))),
             session: vec![session; 16],
             instance: vec![instance; 16],
-            uid: None,
+            ..pb::Open::default()
         };
+        Self::open_with(bench, server, member, open).await
+    }
+
+    pub(super) async fn open_with(
+        bench: &TestServers,
+        server: u64,
+        member: &TestMember,
+        open: pb::Open,
+    ) -> Result<Self, Status> {
+        let (requests, stream) = mpsc::channel(256);
         requests.send(pb::ExportRequest { kind: Some(pb::export_request::Kind::Open(open)) }).await.unwrap();
         let channel = bench.channel(server, Some(&member.identity));
         let answers = CatalogClient::new(channel).export(ReceiverStream::new(stream)).await?.into_inner();

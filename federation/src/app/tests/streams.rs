@@ -119,10 +119,16 @@ async fn digests_find_what_the_store_lacks_and_nothing_else() {
         interest: digest::interest(&cluster.interest).to_vec(),
     };
     let mut session = east.session(&bench, 1, 2).await.unwrap();
-    session.send(pb::export_request::Kind::Digests(digests)).await;
+    session.send(pb::export_request::Kind::Digests(digests.clone())).await;
     let pb::export_reply::Kind::Want(want) = session.next_reply().await.unwrap() else { panic!("no want") };
     let shards = vec![ServiceKey::parse("shop/new").unwrap().to_wire()];
     assert_eq!(want, pb::Want { shards, bundle: true, ..Default::default() });
+
+    session.write(1, &[endpoints(&cart(), 99)]).await.unwrap();
+    let mut session = east.session(&bench, 1, 3).await.unwrap();
+    session.send(pb::export_request::Kind::Digests(digests)).await;
+    let pb::export_reply::Kind::Want(want) = session.next_reply().await.unwrap() else { panic!("no want") };
+    assert!(want.shards.contains(&cart().to_wire()), "the cached digest of a changed shard was used");
     bench.stop().await;
 }
 

@@ -43,6 +43,7 @@ impl SimulatedSession {
             session: sealane_trust::random::<16>()?.to_vec(),
             instance: sealane_trust::random::<16>()?.to_vec(),
             uid: None,
+            resume: None,
         };
         requests.send(pb::ExportRequest { kind: Some(Request::Open(open)) }).await?;
         let mut answers = CatalogClient::new(channel).export(ReceiverStream::new(stream)).await?.into_inner();

@@ -43,6 +43,7 @@ impl BenchSession {
             // Use the same instance ID in every session of a cluster, so that no session is fenced as a duplicate agent.
             instance: sealane_trust::sha256(member.name.as_bytes())[..16].to_vec(),
             uid: None,
+            resume: None,
         };
         let mut client = CatalogClient::new(member.dial(server)?);
         requests.send(pb::ExportRequest { kind: Some(Request::Open(open)) }).await?;
