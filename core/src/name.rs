@@ -3,6 +3,7 @@
 //! Names are shared strings and cheap to clone, because views and the state hold the same name many times.
 
 use crate::intern::{ArcStr, intern};
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -45,8 +46,23 @@ fn is_visible(s: &str, max: usize) -> bool {
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $kind:literal, $rule:literal, $check:expr) => {
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, PartialEq, Eq, Hash)]
         pub struct $name(ArcStr);
+
+        impl Ord for $name {
+            /// Equal names usually share one allocation, and then their text is not read.
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                if ArcStr::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// Parses the name.
@@ -213,8 +229,28 @@ name!(
 /// agent. As the leading SNI label, it selects exactly this endpoint.
 ///
 /// The text is inline, because a server holds millions of IDs.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct EndpointId([u8; 15]);
+
+impl Ord for EndpointId {
+    /// The order of the text. Comparing it as a number avoids a call of `memcmp`.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let number = |id: &Self| {
+            let mut bytes = [0; 16];
+            bytes[..15].copy_from_slice(&id.0);
+            u128::from_be_bytes(bytes)
+        };
+        number(self).cmp(&number(other))
+    }
+}
+
+impl PartialOrd for EndpointId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl EndpointId {
     /// Parses the ID.
@@ -361,6 +397,12 @@ mod tests {
         {
             assert!(EndpointId::parse(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn endpoint_ids_sort_as_their_text() {
+        let sorted = ["e-2zzzzzzzzzzzz", "e-aaaaaaaaaaaa7", "e-aaaaaaaaaaaaa", "e-b222222222222"];
+        assert!(sorted.map(|id| EndpointId::parse(id).unwrap()).is_sorted_by(|a, b| a < b));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::identity::SpiffeId;
 use crate::intern::share_if_equal;
 use crate::model::endpoint::{Endpoint, Locality};
 use crate::name::{EndpointId, Hostname, NetworkName, PortName};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -157,7 +157,13 @@ impl EndpointSet {
     /// A copy with these endpoints added or replaced.
     #[must_use]
     pub fn with(&self, endpoints: &[Endpoint]) -> Self {
-        endpoints.iter().cloned().map(StoredEndpoint::from).chain(self.iter().cloned()).collect()
+        let mut pool = AttributePool(self.attributes.to_vec());
+        let added = endpoints.iter().map(|endpoint| {
+            let mut stored = StoredEndpoint::from(endpoint.clone());
+            pool.intern(&mut stored.attributes);
+            stored
+        });
+        added.chain(self.iter().cloned()).collect()
     }
 }
 
@@ -167,20 +173,37 @@ impl<E: Into<StoredEndpoint>> FromIterator<E> for EndpointSet {
         let mut endpoints: Vec<StoredEndpoint> = endpoints.into_iter().map(Into::into).collect();
         endpoints.sort_by(|one, other| one.id.cmp(&other.id));
         endpoints.dedup_by(|later, first| later.id == first.id);
-        let mut distinct: BTreeSet<Arc<EndpointAttributes>> = BTreeSet::new();
-        for StoredEndpoint { attributes, .. } in &mut endpoints {
-            if let Some(known) = distinct.get(attributes) {
-                *attributes = known.clone();
-                continue;
-            }
-            if let Some(other) = distinct.first() {
-                let own = Arc::make_mut(attributes);
-                share_if_equal(&mut own.spiffe_id, &other.spiffe_id);
-                share_if_equal(&mut own.ports, &other.ports);
-            }
-            distinct.insert(attributes.clone());
+        let mut pool = AttributePool::default();
+        for endpoint in &mut endpoints {
+            pool.intern(&mut endpoint.attributes);
         }
-        EndpointSet { endpoints: endpoints.into(), attributes: distinct.into_iter().collect() }
+        EndpointSet { endpoints: endpoints.into(), attributes: pool.0.into() }
+    }
+}
+
+/// Distinct attributes, sorted.
+#[derive(Default)]
+struct AttributePool(Vec<Arc<EndpointAttributes>>);
+
+impl AttributePool {
+    /// The number of entries that are compared by pointer before any is compared by value. Most shards have one for each zone.
+    const MAX_POINTER_COMPARISONS: usize = 16;
+
+    /// Replaces the attributes with the pool's equal ones, or adds them to the pool.
+    fn intern(&mut self, attributes: &mut Arc<EndpointAttributes>) {
+        if self.0.iter().take(Self::MAX_POINTER_COMPARISONS).any(|known| Arc::ptr_eq(known, attributes)) {
+            return;
+        }
+        match self.0.binary_search(attributes) {
+            Ok(at) => attributes.clone_from(&self.0[at]),
+            Err(at) => {
+                if let (Some(own), Some(other)) = (Arc::get_mut(attributes), self.0.first()) {
+                    share_if_equal(&mut own.spiffe_id, &other.spiffe_id);
+                    share_if_equal(&mut own.ports, &other.ports);
+                }
+                self.0.insert(at, attributes.clone());
+            }
+        }
     }
 }
 
@@ -201,6 +224,14 @@ mod tests {
         assert_eq!((a.len(), b.len()), (1, 2));
         assert!(Arc::ptr_eq(&b[0].attributes, &b[1].attributes) && Arc::ptr_eq(&a[0].ports, &b[0].ports));
         assert!(size_of::<StoredEndpoint>() <= 56);
+    }
+
+    #[test]
+    fn a_changed_set_shares_the_attributes_of_the_previous_one() {
+        let before: EndpointSet = [in_zone(1, "a"), in_zone(2, "b")].into_iter().collect();
+        let after = before.with(&[Endpoint { ready: false, ..in_zone(1, "a") }]);
+        let pointers = |set: &EndpointSet| set.attributes.iter().map(Arc::as_ptr).collect::<Vec<_>>();
+        assert_eq!(pointers(&after), pointers(&before));
     }
 
     #[test]

@@ -136,7 +136,8 @@ impl State {
             }
         }
         state.meta = meta.ok_or(RecordError::NoMeta)?;
-        state.adopt_shards()?;
+        state.index_shards();
+        state.check_exporters()?;
         Ok(state)
     }
 
@@ -147,7 +148,7 @@ impl State {
             Record::Server(server) => self.load_server(server),
             Record::Token(token) => self.load_token(token),
             Record::Cluster(cluster) => return self.load_cluster(cluster),
-            Record::Shard(service, id, shard) => self.set_shard(&service, id, Some(shard)).is_none(),
+            Record::Shard(service, id, shard) => self.shards.insert((service, id), shard).is_none(),
             Record::AdminResult(key, result) => self.load_result(key, result),
             Record::Admission(admission) => self.load_admission(admission),
             Record::User(user) => self.users.insert(user.id.clone(), user).is_none(),
@@ -189,14 +190,13 @@ impl State {
         Ok(())
     }
 
-    fn adopt_shards(&self) -> Result<(), RecordError> {
-        let orphan = self.shards.keys().find(|(_, cluster)| !self.clusters.contains_key(cluster));
-        match orphan {
-            Some((service, cluster)) => {
-                Err(RecordError::Orphan { service: service.clone(), cluster: *cluster })
-            }
-            None => Ok(()),
-        }
+    /// Checks that every shard belongs to a member cluster.
+    fn check_exporters(&self) -> Result<(), RecordError> {
+        let mut unknown = self.tallies.keys().copied().filter(|cluster| !self.clusters.contains_key(cluster));
+        let orphan = unknown.find_map(|cluster| {
+            Some(RecordError::Orphan { service: self.services_of(cluster).next()?.clone(), cluster })
+        });
+        orphan.map_or(Ok(()), Err)
     }
 }
 

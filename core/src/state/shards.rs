@@ -2,11 +2,11 @@
 //!
 //! Invariant: the indexes depend only on the shards, not on the order in which they were written.
 
-use super::{Shard, State};
+use super::{ExportTally, Shard, State};
 use crate::identity::ClusterId;
 use crate::name::ServiceKey;
 use imbl::OrdSet;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Indexes that spare periodic work, such as the diagnosis, a scan of all shards.
@@ -53,12 +53,9 @@ impl State {
         };
         let shards = [before.as_deref(), after.as_deref()];
         self.update_tally(cluster, shards);
-        let is_unready = |shard: &Shard| shard.export.spec.is_err() || !shard.endpoints.has_ready();
         update_set(&mut self.service_index.unready, key, shards, is_unready);
         let key = (cluster, service.clone());
-        update_set(&mut self.service_index.routed, key.clone(), shards, |shard| {
-            !shard.export.routing().is_empty()
-        });
+        update_set(&mut self.service_index.routed, key.clone(), shards, is_routed);
         update_set(&mut self.exported, key, shards, |_| true);
         let [was, is] = shards.map(|shard| shard.map(|shard| &shard.export));
         if was != is {
@@ -69,6 +66,36 @@ impl State {
             }
         }
         before
+    }
+
+    /// Builds the indexes of a loaded state in one pass, without the lookups that [`State::set_shard`] needs for each shard.
+    pub(super) fn index_shards(&mut self) {
+        let mut index = ServiceIndex::default();
+        let mut tallies: BTreeMap<ClusterId, ExportTally> = BTreeMap::new();
+        let (mut current_service, mut first_spec) = (None, None);
+        for ((service, cluster), shard) in &self.shards {
+            if current_service.replace(service) != Some(service) {
+                index.count += 1;
+                first_spec = None;
+            }
+            if let Ok(spec) = &shard.export.spec
+                && *first_spec.get_or_insert(spec) != spec
+            {
+                index.differing.insert(service.clone());
+            }
+            if is_unready(shard) {
+                index.unready.insert((service.clone(), *cluster));
+            }
+            if is_routed(shard) {
+                index.routed.insert((*cluster, service.clone()));
+            }
+            self.exported.insert((*cluster, service.clone()));
+            let tally = tallies.entry(*cluster).or_default();
+            *tally = tally.with(None, Some(shard));
+        }
+        self.exports_bytes = tallies.values().map(|tally| tally.bytes).sum();
+        self.tallies = tallies.into_iter().collect();
+        self.service_index = index;
     }
 
     fn update_tally(&mut self, cluster: ClusterId, [before, after]: [Option<&Shard>; 2]) {
@@ -100,6 +127,14 @@ impl State {
     }
 }
 
+fn is_unready(shard: &Shard) -> bool {
+    shard.export.spec.is_err() || !shard.endpoints.has_ready()
+}
+
+fn is_routed(shard: &Shard) -> bool {
+    !shard.export.routing().is_empty()
+}
+
 /// Updates an index that holds the key of every shard for which `is_member` holds.
 fn update_set<K: Ord + Clone>(
     index: &mut OrdSet<K>,
@@ -125,6 +160,7 @@ mod tests {
         let mut world = TestFederation::of(&["east", "west"]);
         let mut after = |cluster: &str, changes| {
             world.put(cluster, changes);
+            assert_eq!(super::State::from_records(world.state.records()).unwrap(), world.state);
             (world.state.service_index.count, world.state.service_index.irregular().len())
         };
         let ready = |cluster| put_endpoints("shop/cart", vec![endpoint(cluster, 1)]);
