@@ -1,6 +1,7 @@
 //! Conversions of catalog changes and their results.
 
-use super::field::{check_max_len, inner, list, name, names, required, set, texts, to_list};
+use super::endpoint::EndpointDecoder;
+use super::field::{check_max_len, inner, list, list_with, name, names, required, set, texts, to_list};
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::types::v1 as wire;
 use sealane_core::command::CatalogChange;
@@ -163,9 +164,10 @@ fn export(m: wire::PutExport) -> Result<CatalogChange, InvalidMessage> {
 
 fn endpoints(m: wire::PutEndpoints) -> Result<CatalogChange, InvalidMessage> {
     check_max_len(&m.endpoints, MAX_ENDPOINTS, "endpoints")?;
+    let mut decoder = EndpointDecoder::default();
     Ok(CatalogChange::PutEndpoints {
         service: required(m.service, "service")?,
-        endpoints: list(m.endpoints, "endpoints")?,
+        endpoints: list_with(m.endpoints, "endpoints", |m| decoder.decode(m))?,
     })
 }
 

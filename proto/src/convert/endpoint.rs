@@ -5,10 +5,12 @@ use super::field::{
 };
 use super::{InvalidMessage, Wire};
 use crate::types::v1 as wire;
+use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::PortName;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The maximum number of roots in a bundle.
 const MAX_ROOTS: usize = 8;
@@ -35,10 +37,10 @@ impl Wire for Locality {
 
 /// Converts target port messages to a map by port name.
 pub(super) fn targets(
-    messages: Vec<wire::PortTarget>,
+    messages: &[wire::PortTarget],
     field: &str,
 ) -> Result<BTreeMap<PortName, u16>, InvalidMessage> {
-    map(messages.into_iter().map(|m| Ok((name(&m.name, "name")?, port(m.port, "port")?))), field)
+    map(messages.iter().map(|m| Ok((name(&m.name, "name")?, port(m.port, "port")?))), field)
 }
 
 /// Converts target ports to protobuf messages.
@@ -54,7 +56,7 @@ impl Wire for Endpoint {
 
     fn to_wire(&self) -> wire::Endpoint {
         wire::Endpoint {
-            id: self.id.to_string(),
+            id: self.id.as_str().to_owned(),
             address: address_bytes(self.address),
             ports: to_targets(&self.ports),
             ready: self.ready,
@@ -69,14 +71,51 @@ impl Wire for Endpoint {
     }
 
     fn from_wire(m: wire::Endpoint) -> Result<Self, InvalidMessage> {
+        EndpointDecoder::default().decode(m)
+    }
+}
+
+/// Converts the endpoints of one service. They usually have the same ports and SPIFFE ID, which are then validated and
+/// allocated only once.
+#[derive(Default)]
+pub(super) struct EndpointDecoder {
+    ports: LastConversion<Vec<wire::PortTarget>, Arc<BTreeMap<PortName, u16>>>,
+    spiffe_id: LastConversion<Option<String>, Option<SpiffeId>>,
+}
+
+/// A cache of one field's last valid message, and of the value that it was converted to.
+#[derive(Default)]
+struct LastConversion<M, T>(Option<(M, T)>);
+
+impl<M: PartialEq, T: Clone> LastConversion<M, T> {
+    fn get_or_convert(
+        &mut self,
+        message: M,
+        convert: impl FnOnce(&M) -> Result<T, InvalidMessage>,
+    ) -> Result<T, InvalidMessage> {
+        if let Some((last, value)) = &self.0
+            && *last == message
+        {
+            return Ok(value.clone());
+        }
+        let value = convert(&message)?;
+        self.0 = Some((message, value.clone()));
+        Ok(value)
+    }
+}
+
+impl EndpointDecoder {
+    pub(super) fn decode(&mut self, m: wire::Endpoint) -> Result<Endpoint, InvalidMessage> {
         Ok(Endpoint {
             id: name(&m.id, "id")?,
             address: address(&m.address, "address")?,
-            ports: targets(m.ports, "ports")?.into(),
+            ports: self.ports.get_or_convert(m.ports, |ports| targets(ports, "ports").map(Arc::new))?,
             ready: m.ready,
             draining: m.draining,
             locality: required(m.locality, "locality")?,
-            spiffe_id: optional_name(m.spiffe_id.as_deref(), "spiffe_id")?,
+            spiffe_id: self
+                .spiffe_id
+                .get_or_convert(m.spiffe_id, |id| optional_name(id.as_deref(), "spiffe_id"))?,
             inbound_port: optional_port(m.inbound_port, "inbound_port")?,
             hostname: optional_name(m.hostname.as_deref(), "hostname")?,
             network: optional_name(m.network.as_deref(), "network")?,
@@ -170,6 +209,6 @@ impl Wire for Bundle {
 }
 
 /// Decodes a nested message into an `Arc`.
-pub(super) fn shared<T: Wire>(message: T::Message, field: &str) -> Result<std::sync::Arc<T>, InvalidMessage> {
-    inner(message, field).map(std::sync::Arc::new)
+pub(super) fn shared<T: Wire>(message: T::Message, field: &str) -> Result<Arc<T>, InvalidMessage> {
+    inner(message, field).map(Arc::new)
 }

@@ -118,11 +118,21 @@ pub fn inner<T: Wire>(message: T::Message, field: &str) -> Result<T, InvalidMess
 /// # Errors
 /// Fails if an element is invalid. The error's path includes its index.
 pub fn list<T: Wire>(messages: Vec<T::Message>, field: &str) -> Result<Vec<T>, InvalidMessage> {
-    messages
-        .into_iter()
-        .enumerate()
-        .map(|(i, m)| T::from_wire(m).map_err(|e| e.within(&format!("{field}[{i}]"))))
-        .collect()
+    list_with(messages, field, T::from_wire)
+}
+
+/// Converts each element of a list. An error's path includes the element's index.
+pub(super) fn list_with<M, T>(
+    messages: impl IntoIterator<Item = M>,
+    field: &str,
+    mut convert: impl FnMut(M) -> Result<T, InvalidMessage>,
+) -> Result<Vec<T>, InvalidMessage> {
+    let messages = messages.into_iter();
+    let mut values = Vec::with_capacity(messages.size_hint().0);
+    for (i, message) in messages.enumerate() {
+        values.push(convert(message).map_err(|e| e.within(&format!("{field}[{i}]")))?);
+    }
+    Ok(values)
 }
 
 /// Converts domain values to a list of protobuf messages.
@@ -146,12 +156,7 @@ pub fn names<T: FromStr<Err = NameError> + Ord>(
     texts: &[String],
     field: &str,
 ) -> Result<BTreeSet<T>, InvalidMessage> {
-    let parsed = texts
-        .iter()
-        .enumerate()
-        .map(|(i, t)| name(t, &format!("{field}[{i}]")))
-        .collect::<Result<Vec<T>, _>>()?;
-    unique(parsed, field)
+    unique(list_with(texts, field, |text| name(text, ""))?, field)
 }
 
 /// Converts names to strings.

@@ -66,7 +66,7 @@ impl Wire for Port {
 
 /// Decodes a list of IP families, in order.
 pub(super) fn families(numbers: &[i32], field: &str) -> Result<Vec<IpFamily>, InvalidMessage> {
-    numbers.iter().enumerate().map(|(i, n)| IpFamily::from_number(*n, &format!("{field}[{i}]"))).collect()
+    field::list_with(numbers, field, |number| IpFamily::from_number(*number, ""))
 }
 
 impl Wire for ExportSpec {

@@ -1,6 +1,7 @@
 //! Conversions of shard records: one export with its endpoints, as a flat list or in groups.
 
-use super::field::{address, address_bytes, inner, name, optional_name, required};
+use super::endpoint::EndpointDecoder;
+use super::field::{address, address_bytes, name, optional_name, required};
 use super::{InvalidMessage, Wire};
 use crate::store::v1 as wire;
 use sealane_core::identity::ClusterId;
@@ -41,12 +42,16 @@ fn to_group(group: &[&StoredEndpoint]) -> wire::EndpointGroup {
 
 pub(super) fn shard(m: wire::ShardRecord) -> Result<Record, InvalidMessage> {
     let grouped = m.groups.is_some();
-    let flat = m.endpoints.into_iter().map(|m| inner::<Endpoint>(m, "endpoints").map(StoredEndpoint::from));
-    let mut listed = flat.collect::<Result<Vec<_>, _>>()?;
-    for group in m.groups.unwrap_or_default().groups {
-        read_group(group, &mut listed).map_err(|error| error.within("groups"))?;
+    let groups = m.groups.unwrap_or_default().groups;
+    let count = m.endpoints.len() + groups.iter().map(|group| 1 + group.others.len()).sum::<usize>();
+    let (mut decoder, mut listed) = (EndpointDecoder::default(), Vec::with_capacity(count));
+    for endpoint in m.endpoints {
+        listed
+            .push(StoredEndpoint::from(decoder.decode(endpoint).map_err(|error| error.within("endpoints"))?));
     }
-    let count = listed.len();
+    for group in groups {
+        read_group(group, &mut decoder, &mut listed).map_err(|error| error.within("groups"))?;
+    }
     let endpoints: EndpointSet = listed.into_iter().collect();
     if endpoints.len() < count {
         return Err(InvalidMessage::new("endpoints", "lists an endpoint twice"));
@@ -62,8 +67,13 @@ pub(super) fn shard(m: wire::ShardRecord) -> Result<Record, InvalidMessage> {
     Ok(Record::Shard(required(m.service, "service")?, ClusterId(m.cluster), Arc::new(shard)))
 }
 
-fn read_group(group: wire::EndpointGroup, out: &mut Vec<StoredEndpoint>) -> Result<(), InvalidMessage> {
-    let first = StoredEndpoint::from(required::<Endpoint>(group.first, "first")?);
+fn read_group(
+    group: wire::EndpointGroup,
+    decoder: &mut EndpointDecoder,
+    out: &mut Vec<StoredEndpoint>,
+) -> Result<(), InvalidMessage> {
+    let first = group.first.ok_or_else(|| InvalidMessage::missing("first"))?;
+    let first = StoredEndpoint::from(decoder.decode(first).map_err(|error| error.within("first"))?);
     for m in group.others {
         out.push(StoredEndpoint {
             id: name(&m.id, "others.id")?,

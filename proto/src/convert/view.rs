@@ -256,7 +256,7 @@ fn direct(m: wire::DirectPath) -> Result<CandidateRoute, InvalidMessage> {
     Ok(CandidateRoute::Direct {
         id: name(&m.id, "id")?,
         address: address(&m.address, "address")?,
-        ports: targets(m.ports, "ports")?,
+        ports: targets(&m.ports, "ports")?,
         locality: required(m.locality, "locality")?,
         spiffe_id: optional_name(m.spiffe_id.as_deref(), "spiffe_id")?,
         inbound_port: optional_port(m.inbound_port, "inbound_port")?,
