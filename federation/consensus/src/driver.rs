@@ -5,7 +5,7 @@
 //! 1. messages that need nothing from the disk are sent (a leader's appends travel while it writes its own);
 //! 2. entries and hard state are written in one write-ahead log frame and synced;
 //! 3. messages that depend on that write are sent;
-//! 4. committed entries are applied, and the new state is published;
+//! 4. a limited batch of committed entries is applied, and the new state is published;
 //! 5. proposals and reads are answered;
 //! 6. the restart image (the on-disk copy of the applied state) is updated.
 //!
@@ -90,7 +90,8 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         let mut transfer_deadline: Option<Instant> = None;
         self.campaign_if_alone()?;
         loop {
-            let work = self.shared.inbox.take(self.next_tick());
+            let until = if self.node.has_backlog() { Instant::now() } else { self.next_tick() };
+            let work = self.shared.inbox.take(until);
             if work.shutdown && transfer_deadline.is_none() {
                 transfer_deadline = Some(Instant::now() + LEADER_TRANSFER_TIMEOUT);
                 self.transfer_leadership()?;

@@ -37,7 +37,11 @@ pub(crate) type RequestToken = u64;
 /// A large state gets a snapshot after one log entry for this many records, or after this many bytes of log for each record.
 /// Either takes about as long to replay as the snapshot takes to load.
 const RECORDS_PER_SNAPSHOT_ENTRY: u64 = 4;
-const SNAPSHOT_BYTES_PER_RECORD: u64 = 1_024;
+const SNAPSHOT_BYTES_PER_RECORD: u64 = 512;
+
+/// A round takes no further batch of committed entries once it has applied this many bytes. Heartbeats and their responses are
+/// handled between rounds, so one long round would cause an election.
+const APPLY_BATCH_BYTES: u64 = 256 << 10;
 
 /// Raft timeouts and snapshot thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,6 +208,12 @@ pub(crate) struct RaftNode<L: RaftLog> {
     /// The node does not request a new snapshot before this raft tick.
     build_after: u64,
     bytes_since_snapshot: u64,
+    /// The commit index in the log at the start. No snapshot is written until the log is replayed up to it.
+    stored_commit: u64,
+    /// The bytes of the entries that this round has applied.
+    round_bytes: u64,
+    /// Whether the previous round left committed entries to this one.
+    is_applying_backlog: bool,
     /// The size of the state machine; see `set_state_records`.
     state_records: u64,
     seed: u64,
@@ -213,13 +223,15 @@ pub(crate) struct RaftNode<L: RaftLog> {
     fault: Option<InjectedFault>,
 }
 
-/// Steps a node and executes its effects in order. The driver and the simulator share this function and differ only in
-/// `act`.
+/// Runs one round: steps a node and executes its effects in order. The driver and the simulator share this function and
+/// differ only in `act`.
 pub(crate) fn run<L: RaftLog>(
     node: &mut RaftNode<L>,
     inputs: Vec<NodeInput>,
     act: &mut impl FnMut(NodeEffect) -> Result<(), FatalReplicaError>,
 ) -> Result<(), FatalReplicaError> {
+    node.is_applying_backlog = node.has_backlog();
+    node.round_bytes = 0;
     let effects = VecDeque::from(node.step(inputs));
     execute_effects(node, effects, act)
 }
@@ -297,7 +309,7 @@ fn raft_config(id: u64, applied: u64, config: &NodeConfig) -> raft::Config {
         pre_vote: true,
         read_only_option: raft::ReadOnlyOption::Safe,
         max_uncommitted_size: 32 << 20,
-        max_committed_size_per_ready: 4 << 20,
+        max_committed_size_per_ready: APPLY_BATCH_BYTES,
         ..raft::Config::default()
     }
 }
@@ -331,6 +343,7 @@ impl<L: RaftLog> RaftNode<L> {
     pub(crate) fn new(start: NodeStart<L>, config: NodeConfig) -> Result<Self, FatalReplicaError> {
         let NodeStart { id, log, applied, snapshot, seed, fault } = start;
         let position = LogPosition { index: applied.index, term: applied.term };
+        let stored_commit = log.hard_state().commit;
         let store = LogStore {
             log,
             conf_state: applied.get_conf_state().clone(),
@@ -356,6 +369,9 @@ impl<L: RaftLog> RaftNode<L> {
             ticks: 0,
             build_after: 0,
             bytes_since_snapshot: 0,
+            stored_commit,
+            round_bytes: 0,
+            is_applying_backlog: false,
             state_records: 0,
             seed: seed ^ id.wrapping_mul(0xa24b_aed4_963e_e407),
             draws: 0,
@@ -385,12 +401,7 @@ impl<L: RaftLog> RaftNode<L> {
             // Drop a read index request on a non-leader: raft would forward it under the requester's id, which the leader
             // rejects from another sender. The requester retries.
             NodeInput::Message(m) if m.get_msg_type() == MessageType::MsgReadIndex && !self.is_leader() => {}
-            NodeInput::Message(message) => {
-                // Raft rejects messages such as those from a non-member or a stale term. That is harmless.
-                if let Err(error) = self.raw.step(*message) {
-                    tracing::debug!(%error, "raft rejected a message");
-                }
-            }
+            NodeInput::Message(message) => self.receive(*message),
             NodeInput::Propose(proposals) => self.propose(proposals),
             NodeInput::Read(tokens) if self.fault == Some(InjectedFault::ReadUnconfirmed) => {
                 let index = self.applied.index;
@@ -403,11 +414,7 @@ impl<L: RaftLog> RaftNode<L> {
             }
             NodeInput::Change(token, kind, server) => self.change(token, kind, server),
             NodeInput::Transfer(to) => self.raw.transfer_leader(to),
-            NodeInput::Campaign => {
-                if let Err(error) = self.raw.campaign() {
-                    tracing::debug!(%error, "raft did not start an election");
-                }
-            }
+            NodeInput::Campaign => self.campaign(),
             NodeInput::Unreachable(server) => self.raw.report_unreachable(server),
             NodeInput::SnapshotSent(to, true) => self.raw.report_snapshot(to, SnapshotStatus::Finish),
             NodeInput::SnapshotSent(to, false) => {
@@ -419,9 +426,33 @@ impl<L: RaftLog> RaftNode<L> {
         }
     }
 
+    fn receive(&mut self, message: Message) {
+        let is_outdated_pre_vote = message.get_msg_type() == MessageType::MsgRequestPreVote
+            && !self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term);
+        // Raft rejects messages such as those from a non-member or a stale term. That is harmless.
+        if let Err(error) = self.raw.step(message) {
+            tracing::debug!(%error, "raft rejected a message");
+        }
+        // The sender ignored this node's pre-vote if its leader lease had not yet expired, and its own log is too old to win.
+        // Ask it again now, instead of after another election timeout.
+        if is_outdated_pre_vote && self.raw.raft.state == StateRole::PreCandidate {
+            self.campaign();
+        }
+    }
+
+    fn campaign(&mut self) {
+        if let Err(error) = self.raw.campaign() {
+            tracing::debug!(%error, "raft did not start an election");
+        }
+    }
+
     fn tick(&mut self) {
         self.ticks += 1;
-        self.raw.tick();
+        // The election timer pauses during a backlog: a leader could answer no write before its end, and each campaign reads
+        // all unapplied entries.
+        if self.is_leader() || !self.is_applying_backlog {
+            self.raw.tick();
+        }
         let (expired, again) = self.reads.tick();
         self.effects.extend(expired.into_iter().map(|t| NodeEffect::Answer(t, RequestOutcome::ReadExpired)));
         if let Some(context) = again {
@@ -564,7 +595,7 @@ impl<L: RaftLog> RaftNode<L> {
 
     /// Turns raft's pending `Ready` output into effects for the driver. Stops at the first log batch that must be persisted.
     fn advance(&mut self) {
-        while self.in_flight.is_none() && self.raw.has_ready() {
+        while self.in_flight.is_none() && self.round_bytes < APPLY_BATCH_BYTES && self.raw.has_ready() {
             let mut ready = self.raw.ready();
             self.send(ready.take_messages());
             for read in ready.take_read_states() {
@@ -650,6 +681,7 @@ impl<L: RaftLog> RaftNode<L> {
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
             self.bytes_since_snapshot += entry.data.len() as u64;
+            self.round_bytes += entry.data.len() as u64;
             let token = self.pending.remove(&entry.index);
             let (index, term) = (entry.index, entry.term);
             let normal = entry.get_entry_type() == EntryType::EntryNormal;
@@ -707,7 +739,7 @@ impl<L: RaftLog> RaftNode<L> {
             || self.bytes_since_snapshot
                 >= self.config.snapshot_bytes.max(self.state_records * SNAPSHOT_BYTES_PER_RECORD);
         let able = !self.building && self.in_flight.is_none() && self.ticks >= self.build_after;
-        if able && self.applied.index > 0 && (wanted || due) {
+        if able && self.applied.index >= self.stored_commit.max(1) && (wanted || due) {
             self.building = true;
             self.bytes_since_snapshot = 0;
             let truncated = self.raw.store().log.truncated();
@@ -760,6 +792,11 @@ impl<L: RaftLog> RaftNode<L> {
     pub(crate) fn last_batch(&mut self) -> Option<LogBatch> {
         let hard_state = self.unsaved.take()?;
         Some(LogBatch { hard_state: Some(hard_state), ..LogBatch::default() })
+    }
+
+    /// Whether the last round stopped at [`APPLY_BATCH_BYTES`], so that the next one has work without any input.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.round_bytes >= APPLY_BATCH_BYTES && self.raw.has_ready()
     }
 
     /// The disk-full error while the node is paused. A paused node takes no inputs.

@@ -125,6 +125,44 @@ fn a_server_that_was_away_does_not_disturb_the_term() {
 }
 
 #[test]
+fn the_longest_log_wins_without_a_second_election_timeout() {
+    let mut net = TestNetwork::new(10);
+    net.until_leader();
+    net.settle();
+    let old = net.leader();
+    let (ahead, behind) = (old % 3 + 1, (old + 1) % 3 + 1);
+    net.cut(behind);
+    net.propose(old, "a");
+    net.settle();
+    net.cut(old);
+    net.heal(behind);
+    net.time_out(ahead);
+    assert_eq!(net.leader(), old, "the other follower's leader lease has not expired");
+    net.time_out(behind);
+    assert_eq!(net.leader(), ahead);
+}
+
+#[test]
+fn heartbeats_are_answered_while_a_backlog_is_applied() {
+    const COMMANDS: u64 = 100;
+    let mut net = TestNetwork::new(11);
+    net.until_leader();
+    net.settle();
+    let leader = net.leader();
+    let command = Bytes::from(vec![0; APPLY_BATCH_BYTES as usize]);
+    let proposals = (1..=COMMANDS).map(|token| Proposal { token, command: command.clone() });
+    net.step(leader, vec![NodeInput::Propose(proposals.collect())]);
+    net.settle_in_batches();
+    let before = net.transcript().len();
+    net.ticks(4);
+    assert!(net.transcript()[before..].contains("MsgHeartbeatResponse"));
+    assert!((1..=3).all(|id| net.has_backlog(id)) && !net.acknowledged(COMMANDS));
+    net.ticks(COMMANDS);
+    assert!(net.acknowledged(COMMANDS) && !(1..=3).any(|id| net.has_backlog(id)));
+    assert_eq!(net.leader(), leader);
+}
+
+#[test]
 fn a_read_without_a_leader_expires_and_one_after_it_is_retried() {
     let mut net = TestNetwork::new(5);
     let early = net.read(1);

@@ -38,8 +38,10 @@ impl RaftLog for MemLog {
         }
     }
 
-    fn entries(&self, low: u64, high: u64, _: u64) -> Result<Vec<Entry>, RaftLogError> {
-        Ok(self.entries[low as usize - 2..high as usize - 2].to_vec())
+    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError> {
+        let mut entries = self.entries[low as usize - 2..high as usize - 2].to_vec();
+        raft::util::limit_size(&mut entries, Some(max_bytes));
+        Ok(entries)
     }
 
     fn write(&mut self, batch: &LogBatch) -> Result<(), RaftLogError> {
@@ -115,7 +117,7 @@ impl TestNetwork {
         writeln!(self.transcript, "{:4} {line}", self.tick).unwrap();
     }
 
-    fn step(&mut self, id: u64, inputs: Vec<NodeInput>) {
+    pub(super) fn step(&mut self, id: u64, inputs: Vec<NodeInput>) {
         let mut node = self.nodes.remove(&id).unwrap();
         let before = (node.raft().term, node.raft().state);
         let mut act = |effect| {
@@ -180,12 +182,37 @@ impl TestNetwork {
         }
     }
 
+    /// Like `settle`, but each node gets all its messages in one round, as a busy server does. No node may be cut off.
+    pub(super) fn settle_in_batches(&mut self) {
+        while !self.in_flight.is_empty() {
+            let mut inputs: BTreeMap<u64, Vec<NodeInput>> = BTreeMap::new();
+            for message in self.in_flight.drain(..) {
+                inputs.entry(message.to).or_default().push(NodeInput::Message(Box::new(message)));
+            }
+            for (id, inputs) in inputs {
+                self.step(id, inputs);
+            }
+        }
+    }
+
     pub(super) fn ticks(&mut self, count: u64) {
         for _ in 0..count {
             self.tick += 1;
             (1..=3).for_each(|id| self.step(id, vec![NodeInput::Tick]));
             self.settle();
         }
+    }
+
+    /// Ticks one node alone until its election timeout, and delivers the resulting messages.
+    pub(super) fn time_out(&mut self, id: u64) {
+        while self.nodes[&id].raft().state == StateRole::Follower {
+            self.step(id, vec![NodeInput::Tick]);
+        }
+        self.settle();
+    }
+
+    pub(super) fn has_backlog(&self, id: u64) -> bool {
+        self.nodes[&id].has_backlog()
     }
 
     pub(super) fn until_leader(&mut self) {
