@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// How long a write is retried while there is no leader.
 const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial backoff between attempts. It doubles after each attempt.
+/// The initial backoff between attempts. It doubles after each attempt, until the leader changes.
 const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_millis(320);
 /// The timeout for a forwarded write while the leader does not change.
@@ -201,11 +201,14 @@ impl CommandWriter {
         let mut backoff = Backoff::new(INITIAL_RETRY_BACKOFF, MAX_RETRY_BACKOFF).with_jitter(Jitter::None);
         let mut may_be_done = false;
         loop {
-            let pause = backoff.next_delay();
+            let (pause, leader) = (backoff.next_delay(), self.replica.0.leader());
             match self.attempt(command.clone()).await {
                 Err(error) if error.is_retryable() && Instant::now() + pause < deadline => {
                     may_be_done |= error == WriteError::Unknown;
-                    self.wait_for_leader_change_until(Instant::now() + pause).await;
+                    self.wait_for_leader_change_until(leader, Instant::now() + pause).await;
+                    if self.replica.0.leader() != leader {
+                        backoff.reset();
+                    }
                 }
                 // Report an unknown outcome: an earlier attempt may have been committed, because a leader replicates a
                 // command before it finds that its own disk is full.
@@ -255,10 +258,9 @@ impl CommandWriter {
         sleep(OLD_LEADER_GRACE_PERIOD).await;
     }
 
-    /// Waits until the known leader changes, or until `until`.
-    async fn wait_for_leader_change_until(&self, until: Instant) {
+    /// Waits until a leader other than `before` is known, or until `until`.
+    async fn wait_for_leader_change_until(&self, before: Option<ServerId>, until: Instant) {
         let mut status = self.replica.0.status();
-        let before = status.borrow_and_update().leader;
         let changed = status.wait_for(|s| s.leader.is_some() && s.leader != before);
         if timeout_at(until, changed).await.is_ok_and(|r| r.is_err()) {
             sleep_until(until).await;
