@@ -242,7 +242,7 @@ where
         for record in seed.records {
             writer.push(&record)?;
         }
-        crate::store::snapshot::verify(&writer.finish()?)?;
+        writer.finish()?;
     }
     Ok(Wal::create(&at.log(), wal, position, seed.hard_state, rand::random())?)
 }

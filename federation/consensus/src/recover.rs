@@ -142,7 +142,7 @@ fn newest_intact_state<M: StateMachine>(
         match snapshot::verify(&file.path) {
             Ok(header) => {
                 let files = FileSnapshotStore::new(&old.snapshots());
-                let machine: M = restore(&files, header.position(), config.version)?;
+                let (machine, _) = restore::<M>(&files, header.position(), config.version)?;
                 return Ok((machine.records().collect(), header.metadata));
             }
             Err(error) => report.damage.push(error.to_string()),

@@ -43,6 +43,7 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     }
 
     /// Rebuilds the state machine from exactly these key-value records. With no records, returns the initial state machine.
+    /// It must read the iterator to its end, because the error for a snapshot's wrong digest follows the last record.
     fn restore<I>(records: I) -> Result<Self, FatalReplicaError>
     where
         I: Iterator<Item = Result<KeyValueRecord, FatalReplicaError>>;

@@ -93,6 +93,18 @@ fn describe(action: &Action) -> String {
     }
 }
 
+fn decode_record(stored: &KeyValueRecord) -> Result<state::Record, FatalReplicaError> {
+    let (key, value) = stored;
+    let record = state::Record::decode(value)
+        .map_err(|e| FatalReplicaError::new(format_args!("a record of the state cannot be read: {e}")))?;
+    if record_key::encode(&record.key()) != *key {
+        return Err(FatalReplicaError::new(
+            "a record of the state is stored under the key of another record",
+        ));
+    }
+    Ok(record)
+}
+
 impl FederationMachine {
     fn of(state: State) -> Self {
         let taken = state.meta.revision.index;
@@ -214,23 +226,18 @@ impl StateMachine for FederationMachine {
     where
         I: Iterator<Item = Result<KeyValueRecord, FatalReplicaError>>,
     {
-        let mut parsed = Vec::new();
-        for record in records {
-            let (name, bytes) = record?;
-            let record = state::Record::decode(&bytes).map_err(|e| {
-                FatalReplicaError::new(format_args!("a record of the state cannot be read: {e}"))
-            })?;
-            if record_key::encode(&record.key()) != name {
-                return Err(FatalReplicaError::new(
-                    "a record of the state is stored under the key of another record",
-                ));
-            }
-            parsed.push(record);
-        }
-        if parsed.is_empty() {
+        let mut records = records.peekable();
+        if records.peek().is_none() {
             return Ok(FederationMachine::of(State::empty()));
         }
-        State::from_records(parsed).map(FederationMachine::of).map_err(FatalReplicaError::new)
+        let mut unreadable = None;
+        let decoded = records.map(|record| decode_record(&record?));
+        let state =
+            State::from_records(decoded.map_while(|record| record.map_err(|e| unreadable = Some(e)).ok()));
+        match unreadable {
+            Some(error) => Err(error),
+            None => state.map(FederationMachine::of).map_err(FatalReplicaError::new),
+        }
     }
 
     fn min_version(&self) -> u32 {
@@ -295,6 +302,9 @@ mod tests {
         machine.apply(2, 1, &server(1)).unwrap();
         let restored = FederationMachine::restore(machine.records().map(Ok)).unwrap();
         assert_eq!(restored.state, machine.state);
+        let wrong_digest = FatalReplicaError::new("wrong digest");
+        let records = machine.records().map(Ok).chain([Err(wrong_digest.clone())]);
+        assert_eq!(FederationMachine::restore(records).err(), Some(wrong_digest));
     }
 
     #[test]

@@ -194,7 +194,7 @@ impl<M: StateMachine> EffectExecutor<M> {
     fn install(&mut self, metadata: SnapshotMetadata) -> Result<(), FatalReplicaError> {
         let at = LogPosition { index: metadata.index, term: metadata.term };
         tracing::info!(index = at.index, term = at.term, "installing a snapshot");
-        self.machine = restore(self.snapshots.as_ref(), at, self.version)?;
+        (self.machine, _) = restore(self.snapshots.as_ref(), at, self.version)?;
         self.applied = metadata;
         if self.keeps_image() {
             let (mut records, needs) = (self.machine.records(), self.machine.min_version());
@@ -254,13 +254,19 @@ fn log_snapshot_error(error: &SnapshotError) {
     tracing::warn!(%error, "cannot write a snapshot; the log grows until one is written");
 }
 
-/// Restores the state machine from a snapshot.
+/// Restores the state machine from a snapshot, and returns it with the snapshot's metadata.
 pub(crate) fn restore<M: StateMachine>(
     snapshots: &dyn SnapshotStore,
     at: LogPosition,
     version: u32,
-) -> Result<M, FatalReplicaError> {
+) -> Result<(M, SnapshotMetadata), FatalReplicaError> {
     let (header, records) = snapshots.read(at).map_err(FatalReplicaError::new)?;
+    if header.position() != at {
+        return Err(FatalReplicaError::new(format!(
+            "the snapshot file for entry {} contains another snapshot: restore its original name, or remove it",
+            at.index
+        )));
+    }
     let min_version = header.min_version;
     if min_version > version {
         return Err(FatalReplicaError::new(format!(
@@ -269,7 +275,7 @@ pub(crate) fn restore<M: StateMachine>(
             at.index
         )));
     }
-    M::restore(records.map(|record| record.map_err(FatalReplicaError::new)))
+    Ok((M::restore(records.map(|record| record.map_err(FatalReplicaError::new)))?, header.metadata))
 }
 
 fn respond<R>(waiter: PendingRequest<R>, outcome: RequestOutcome) {

@@ -51,14 +51,14 @@ pub fn load<M: StateMachine>(
         }
         opened => opened.map(|(image, found)| (Some(image), found))?,
     };
-    let snapshot = latest(&files);
-    let (machine, applied, image) = if let Some((machine, applied)) = found {
-        (machine, applied, image)
+    let (machine, applied, image, snapshot) = if let Some((machine, applied)) = found {
+        (machine, applied, image, latest(&files))
     } else {
-        let (machine, applied) = from_snapshots::<M>(&snapshots, &files, &log, config.version)?;
+        let (machine, snapshot) = from_snapshots::<M>(&snapshots, &files, &log, config.version)?;
+        let applied = snapshot.clone().unwrap_or_default();
         let image = image.filter(|_| machine.record_count() <= MAX_IMAGE_RECORDS);
         let image = rebuild_image(image, &state, &machine, &applied)?;
-        (machine, applied, image)
+        (machine, applied, image, snapshot)
     };
     // Delete snapshots beyond the log's end last: if the log lost its tail, startup failed above, and those snapshots may be
     // the best data left.
@@ -228,24 +228,28 @@ fn open_image<M: StateMachine>(
     Ok((open_once(path)?, None))
 }
 
+/// Restores the newest intact snapshot, and returns its metadata. One pass reads, verifies and decodes the file.
 fn from_snapshots<M: StateMachine>(
     dir: &Path,
     files: &[SnapshotFileName],
     log: &Wal,
     version: u32,
-) -> Result<(M, SnapshotMetadata), OpenReplicaError> {
+) -> Result<(M, Option<SnapshotMetadata>), OpenReplicaError> {
     for file in files.iter().rev() {
-        match snapshot::verify(&file.path) {
-            Ok(header) => {
-                let machine = restore(&FileSnapshotStore::new(dir), header.position(), version)?;
-                tracing::info!(index = header.metadata.index, "rebuilt the state from a snapshot");
-                return Ok((machine, header.metadata));
+        match restore::<M>(&FileSnapshotStore::new(dir), file.position, version) {
+            Ok((machine, metadata)) => {
+                tracing::info!(index = metadata.index, "rebuilt the state from a snapshot");
+                return Ok((machine, Some(metadata)));
             }
-            Err(error) => tracing::warn!(%error, "skipped a snapshot that is corrupt"),
+            // Only a corrupt file is skipped. An intact one that this build cannot restore stops the server.
+            Err(fatal) => match snapshot::verify(&file.path) {
+                Ok(_) => return Err(fatal.into()),
+                Err(error) => tracing::warn!(%error, "skipped a snapshot that is corrupt"),
+            },
         }
     }
     if log.truncated().index == 0 {
-        return Ok((M::restore(std::iter::empty())?, SnapshotMetadata::default()));
+        return Ok((M::restore(std::iter::empty())?, None));
     }
     Err(OpenReplicaError::NoState { first: log.truncated().index + 1 })
 }

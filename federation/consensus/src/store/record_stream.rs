@@ -9,7 +9,8 @@
 //! Encoder and decoder hold only a few chunks in memory, regardless of the stream's length.
 
 use crate::state_machine::KeyValueRecord;
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest;
+use std::fmt;
 use std::io::{self, Read, Write};
 
 const END_OF_RECORDS: u32 = u32::MAX;
@@ -17,6 +18,30 @@ const DIGEST_BYTES: usize = 32;
 /// The target size of a chunk. A single record may exceed it.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 const MAX_CHUNK_BYTES: usize = 16 << 20;
+
+/// A running SHA-256. Unlike the crate `sha2`, AWS-LC has vectorised code for processors without SHA instructions.
+struct Sha256(digest::Context);
+
+impl Sha256 {
+    fn new() -> Self {
+        Sha256(digest::Context::new(&digest::SHA256))
+    }
+
+    fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// The digest of all bytes so far.
+    fn current(&self) -> [u8; DIGEST_BYTES] {
+        self.0.clone().finish().as_ref().try_into().expect("a SHA-256 digest has 32 bytes")
+    }
+}
+
+impl fmt::Debug for Sha256 {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Sha256")
+    }
+}
 
 /// Writes a checksummed record stream.
 #[derive(Debug)]
@@ -53,8 +78,11 @@ impl<W: Write> RecordStreamEncoder<W> {
         if self.records.is_empty() {
             return Ok(());
         }
-        let records = std::mem::take(&mut self.records);
-        self.chunk(&records)
+        let mut records = std::mem::take(&mut self.records);
+        self.chunk(&records)?;
+        records.clear();
+        self.records = records;
+        Ok(())
     }
 
     /// Appends a record to the stream.
@@ -72,12 +100,12 @@ impl<W: Write> RecordStreamEncoder<W> {
         self.flush_records()?;
         self.raw(&END_OF_RECORDS.to_le_bytes())?;
         self.raw(&self.count.to_le_bytes())?;
-        Ok(self.digest.clone().finalize().into())
+        Ok(self.digest.current())
     }
 
     /// Writes the final digest and flushes the stream.
     pub fn finish(&mut self) -> io::Result<()> {
-        let digest = self.digest.finalize_reset();
+        let digest = self.digest.current();
         self.out.write_all(&digest)?;
         self.out.flush()
     }
@@ -140,7 +168,7 @@ impl<R: Read> RecordStreamDecoder<R> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordStreamError> {
         let mut bytes = [0; N];
         self.read_exact(&mut bytes)?;
-        self.digest.update(bytes);
+        self.digest.update(&bytes);
         Ok(bytes)
     }
 
@@ -185,7 +213,7 @@ impl<R: Read> RecordStreamDecoder<R> {
 
     /// The digest of everything read so far.
     pub fn digest(&self) -> [u8; DIGEST_BYTES] {
-        self.digest.clone().finalize().into()
+        self.digest.current()
     }
 
     /// Reads a trailer chunk after the records.
@@ -198,10 +226,10 @@ impl<R: Read> RecordStreamDecoder<R> {
 
     /// Verifies the final checksum and the end of the input.
     pub fn finish(&mut self) -> Result<(), RecordStreamError> {
-        let digest = self.digest.finalize_reset();
+        let digest = self.digest.current();
         let mut found = [0; DIGEST_BYTES];
         self.read_exact(&mut found)?;
-        if found != *digest {
+        if found != digest {
             return Err(RecordStreamError::Damaged("it does not match its checksum"));
         }
         match self.input.read(&mut [0; 1]) {

@@ -2,7 +2,7 @@
 //!
 //! A file is one [`stream`](super::record_stream), which begins with "SLSNAP1\n".
 //!
-//! Invariant: a file gets its final name only when complete and synced, and is verified again before every use. The two
+//! Invariant: a file gets its final name only when complete and synced, and is verified again whenever it is read. The two
 //! latest are kept, and the log is never compacted above the older one.
 
 mod read;

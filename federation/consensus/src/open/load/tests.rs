@@ -7,6 +7,7 @@ use crate::store::log::segment::{self, WalSegment};
 use crate::store::log::wal::WalConfig;
 use crate::store::marker::StorageMarker;
 use raft::eraftpb::HardState;
+use sealane_core::identity::{FederationId, ServerId};
 use std::fs;
 use std::path::PathBuf;
 use tempfile::TempDir;
@@ -97,4 +98,33 @@ fn unfinished_image_is_rebuilt_in_place() {
     assert!(!path.with_extension("damaged-1").exists());
     image.replace(&mut std::iter::empty(), &SnapshotMetadata::default(), 1).unwrap();
     assert!(image.load(1).unwrap().unwrap().1.is_empty());
+}
+
+#[test]
+fn a_snapshot_with_a_wrong_digest_is_skipped_but_one_of_a_newer_version_is_not() {
+    let at = TempDir::new().unwrap();
+    let base = LogPosition { index: 1, term: 1 };
+    let log =
+        Wal::create(&at.path().join("log"), WalConfig::default(), base, &HardState::default(), 7).unwrap();
+    let write = |index, min_version| {
+        let metadata = SnapshotMetadata { index, ..crate::open::founding(&[ServerId(1)].into()).0 };
+        let header =
+            snapshot::SnapshotFileHeader { metadata, min_version, federation: FederationId([1; 16]) };
+        let mut writer = snapshot::SnapshotWriter::create(at.path(), &header).unwrap();
+        writer.push(&(b"key".to_vec(), b"value".to_vec())).unwrap();
+        writer.finish().unwrap()
+    };
+    let restored_index = || {
+        let files = snapshot::list(at.path()).unwrap();
+        from_snapshots::<KvMachine>(at.path(), &files, &log, 1).map(|(_, metadata)| metadata.unwrap().index)
+    };
+    write(1, 1);
+    let newest = write(2, 1);
+    assert_eq!(restored_index().unwrap(), 2);
+    let mut bytes = fs::read(&newest).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&newest, bytes).unwrap();
+    assert_eq!(restored_index().unwrap(), 1);
+    write(3, 2);
+    assert!(matches!(restored_index(), Err(OpenReplicaError::Fatal(_))));
 }
