@@ -5,15 +5,18 @@
 //! a flood evicts its own connections and a fast client gets through. Connections of verified peers are never evicted; above
 //! their limits, new ones are refused. An accept error never ends the loop.
 //!
+//! When many clients connect at once, `handshake_queue` admits them as fast as the CPU allows (ADR 57).
+//!
 //! A connection is closed when the peer's certificate expires or is revoked, even if streams are still open.
 
 mod conn_limit;
 mod connection;
+mod handshake_queue;
 mod limits;
 mod preface_timeout;
 pub mod revocation;
 
-pub use conn_limit::source;
+pub use conn_limit::{ClientConnection, EvictionGuard, source};
 pub use connection::{AcceptedConnection, PeerIdentity};
 pub(crate) use connection::{set_socket_options, sleep_until_wall_clock};
 pub use limits::AcceptorLimits;
@@ -23,6 +26,7 @@ use crate::backoff::{Backoff, Jitter};
 use crate::error_text::describe_io_error;
 use conn_limit::ConnectionRegistry;
 use connection::AcceptorContext;
+use handshake_queue::HandshakeQueue;
 use revocation::Revocations;
 use rustls::ServerConfig;
 use std::future::Future;
@@ -63,7 +67,7 @@ impl BoundedAcceptor {
         let registry = ConnectionRegistry::new(&limits);
         let (drain, kill) = (CancellationToken::new(), CancellationToken::new());
         let context = Arc::new(AcceptorContext {
-            tls: tokio_rustls::TlsAcceptor::from(tls),
+            handshakes: HandshakeQueue::new(tls, limits.handshake_timeout),
             drain: drain.clone(),
             kill: kill.clone(),
             limits,

@@ -3,6 +3,7 @@
 //!
 //! So a flood evicts its own connections, and other clients keep theirs.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
@@ -69,7 +70,16 @@ impl<T> EvictionQueue<T> {
             let (id, oldest) = connections.first_key_value()?;
             is_evictable(oldest).then_some((connections.len(), *source, *id))
         });
-        candidates.max_by_key(|(count, ..)| *count).map(|(_, source, id)| (source, id))
+        candidates.max_by_key(|(count, _, id)| (*count, Reverse(*id))).map(|(_, source, id)| (source, id))
+    }
+
+    /// Removes the newest connection of the source with the fewest connections: the opposite of [`Self::victim`].
+    pub(crate) fn pop_preferred(&mut self) -> Option<T> {
+        let candidates = self.by_source.iter().filter_map(|(source, connections)| {
+            Some((connections.len(), *source, *connections.last_key_value()?.0))
+        });
+        let (_, source, id) = candidates.min_by_key(|(count, _, id)| (*count, Reverse(*id)))?;
+        self.remove(source, id)
     }
 }
 

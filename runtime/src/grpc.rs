@@ -1,8 +1,8 @@
 //! Serves gRPC and HTTP on the [`BoundedAcceptor`], and creates client channels to such servers.
 //!
 //! Every request carries these extensions: [`PeerIdentity`](crate::acceptor::PeerIdentity), [`RemoteAddr`],
-//! [`LastReadTime`] and tonic's `TcpConnectInfo`. The client enforces call deadlines: it resets the stream, which drops
-//! the handler.
+//! [`ClientConnection`](crate::acceptor::ClientConnection), [`LastReadTime`] and tonic's `TcpConnectInfo`. The client
+//! enforces call deadlines: it resets the stream, which drops the handler.
 
 mod channel;
 mod last_read;
@@ -72,13 +72,14 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    let AcceptedConnection { stream, peer, remote, local, drain, limits } = accepted;
+    let AcceptedConnection { stream, peer, remote, client, local, drain, limits } = accepted;
     let last_read = LastReadTime::now();
     let read_tracker = last_read.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let extensions = request.extensions_mut();
         extensions.insert(peer.clone());
         extensions.insert(RemoteAddr(remote));
+        extensions.insert(client.clone());
         extensions.insert(last_read.clone());
         extensions.insert(TcpConnectInfo { local_addr: Some(local), remote_addr: Some(remote) });
         service.clone().oneshot(request)

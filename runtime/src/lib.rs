@@ -20,6 +20,7 @@ pub mod hedge;
 pub mod https;
 pub mod incremental_sync;
 pub mod key_file;
+pub mod lifo_semaphore;
 pub mod monotonic_clock;
 pub mod native_roots;
 pub mod process;

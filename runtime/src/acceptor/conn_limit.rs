@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 /// A connection's phase, which decides the limit that applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
+    Queued,
     Handshake,
     Anonymous,
     Verified,
@@ -25,28 +26,17 @@ pub(super) enum ConnectionLimitError {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct ConnectionRegistry(Arc<RegistryState>);
-
-#[derive(Debug)]
-struct RegistryState {
-    bounds: RegistryLimits,
-    entries: Mutex<ConnectionTable>,
-}
-
-#[derive(Debug)]
-struct RegistryLimits {
-    connections: usize,
-    anonymous: usize,
-    per_source: usize,
-    handshakes: usize,
-}
+pub(super) struct ConnectionRegistry(Arc<Mutex<ConnectionTable>>);
 
 #[derive(Debug, Default)]
 struct ConnectionTable {
+    limits: AcceptorLimits,
     by_id: HashMap<u64, ConnectionEntry>,
+    queued: PhaseIndex,
     handshake: PhaseIndex,
     anonymous: PhaseIndex,
     verified: PhaseIndex,
+    /// The counter for IDs and positions.
     next: u64,
 }
 
@@ -54,81 +44,69 @@ struct ConnectionTable {
 struct ConnectionEntry {
     source: IpAddr,
     phase: ConnectionPhase,
+    /// The key in the phase's index. A connection is the newest one when it enters a phase.
+    position: u64,
+    /// The number of [`EvictionGuard`]s that keep this anonymous connection in the phase `Verified`.
+    guards: usize,
     evicted: CancellationToken,
 }
 
-/// The connections of one phase, indexed by source and then by age, so that eviction during a flood needs no full scan.
-type PhaseIndex = EvictionQueue<()>;
+/// The connection IDs of one phase, indexed by source and then by age, so that eviction during a flood needs no full scan.
+type PhaseIndex = EvictionQueue<u64>;
 
 /// Counts a connection against the acceptor's limits until dropped.
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
-    registry: ConnectionRegistry,
-    id: u64,
+    client: ClientConnection,
     evicted: CancellationToken,
 }
 
+/// A handle to an accepted connection. Every request carries it as an extension.
+#[derive(Debug, Clone)]
+pub struct ClientConnection {
+    registry: ConnectionRegistry,
+    id: u64,
+    address: IpAddr,
+}
+
+/// Counts an anonymous connection as verified until dropped, so that it is not evicted.
+#[derive(Debug)]
+pub struct EvictionGuard(Option<ClientConnection>);
+
 impl ConnectionRegistry {
     pub(super) fn new(limits: &AcceptorLimits) -> Self {
-        let bounds = RegistryLimits {
-            connections: limits.connections,
-            anonymous: limits.anonymous,
-            per_source: limits.per_source,
-            handshakes: limits.handshakes,
-        };
-        ConnectionRegistry(Arc::new(RegistryState { bounds, entries: Mutex::default() }))
+        let table = ConnectionTable { limits: limits.clone(), ..ConnectionTable::default() };
+        ConnectionRegistry(Arc::new(Mutex::new(table)))
     }
 
     fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
         // Ignore poisoning: nothing panics under this lock, and no update is left half done.
-        self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a new handshake. At the limit, evicts another handshake.
+    /// Registers a new connection as queued. At the limit, evicts another queued connection.
     pub(super) fn register(&self, address: IpAddr) -> ConnectionSlot {
-        let source = source(address);
-        let mut entries = self.lock();
-        if entries.handshake.len() >= self.0.bounds.handshakes {
-            entries.evict(ConnectionPhase::Handshake, None);
-        }
         let evicted = CancellationToken::new();
-        let id = entries.insert(source, evicted.clone());
-        ConnectionSlot { registry: self.clone(), id, evicted }
+        let id = self.lock().insert(source(address), evicted.clone());
+        ConnectionSlot { client: ClientConnection { registry: self.clone(), id, address }, evicted }
     }
 }
 
 impl ConnectionSlot {
-    /// Moves the connection from the handshakes to the open connections.
+    pub(super) fn client(&self) -> &ClientConnection {
+        &self.client
+    }
+
+    /// Moves the connection to its next phase.
     pub(super) fn promote(&self, phase: ConnectionPhase) -> Result<(), ConnectionLimitError> {
-        let bounds = &self.registry.0.bounds;
-        let mut entries = self.registry.lock();
-        let Some(source) = entries.by_id.get(&self.id).map(|e| e.source) else {
-            return Err(ConnectionLimitError::Connections);
-        };
-        if entries.open_from(source) >= bounds.per_source {
-            let made_room = phase == ConnectionPhase::Anonymous
-                && entries.evict(ConnectionPhase::Anonymous, Some(source));
-            if !made_room {
-                return Err(ConnectionLimitError::Source);
-            }
+        let (source, mut table) = (self.client.source(), self.client.registry.lock());
+        if phase != ConnectionPhase::Handshake
+            && table.open_from(source) >= table.limits.per_source
+            && !table.evict(ConnectionPhase::Anonymous, Some(source))
+        {
+            return Err(ConnectionLimitError::Source);
         }
-        let full = match phase {
-            // At the limit of anonymous connections, evict an older one to make room: it has had time to finish.
-            ConnectionPhase::Anonymous => {
-                entries.anonymous.len() >= bounds.anonymous && !entries.evict(phase, None)
-            }
-            ConnectionPhase::Verified => entries.verified.len() >= bounds.connections,
-            ConnectionPhase::Handshake => false,
-        };
-        if full {
-            return Err(ConnectionLimitError::Connections);
-        }
-        entries.handshake.remove(source, self.id);
-        entries.group(phase).insert(source, self.id, ());
-        if let Some(entry) = entries.by_id.get_mut(&self.id) {
-            entry.phase = phase;
-        }
-        Ok(())
+        table.set_phase(self.client.id, phase)
     }
 
     /// Returns when this connection is evicted.
@@ -139,13 +117,50 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.registry.lock().remove(self.id);
+        self.client.registry.lock().remove(self.client.id);
+    }
+}
+
+impl ClientConnection {
+    /// A handle that belongs to no acceptor, for calling a service directly.
+    #[must_use]
+    pub fn detached(address: IpAddr) -> Self {
+        ClientConnection { registry: ConnectionRegistry(Arc::default()), id: 0, address }
+    }
+
+    /// The client's address. An IPv4 client of a dual-stack socket has its IPv4 address.
+    #[must_use]
+    pub fn address(&self) -> IpAddr {
+        self.address.to_canonical()
+    }
+
+    /// The client's key for per-source limits.
+    #[must_use]
+    pub fn source(&self) -> IpAddr {
+        source(self.address)
+    }
+
+    /// Protects an anonymous connection from eviction, unless the limit of verified connections is reached. Call it only for
+    /// a client that has authenticated with a token, or that holds a permit of a concurrency limit.
+    #[must_use]
+    pub fn protect(&self) -> EvictionGuard {
+        let added = self.registry.lock().add_guard(self.id);
+        EvictionGuard(added.map(|()| self.clone()))
+    }
+}
+
+impl Drop for EvictionGuard {
+    fn drop(&mut self) {
+        if let Some(client) = &self.0 {
+            client.registry.lock().remove_guard(client.id);
+        }
     }
 }
 
 impl ConnectionTable {
     fn group(&mut self, phase: ConnectionPhase) -> &mut PhaseIndex {
         match phase {
+            ConnectionPhase::Queued => &mut self.queued,
             ConnectionPhase::Handshake => &mut self.handshake,
             ConnectionPhase::Anonymous => &mut self.anonymous,
             ConnectionPhase::Verified => &mut self.verified,
@@ -156,17 +171,65 @@ impl ConnectionTable {
         self.anonymous.count_of(source) + self.verified.count_of(source)
     }
 
-    fn insert(&mut self, source: IpAddr, evicted: CancellationToken) -> u64 {
-        let id = self.next;
+    /// Evicts a connection if the phase is at its limit. Returns whether the phase can take one more.
+    fn reserve(&mut self, phase: ConnectionPhase) -> bool {
+        let limit = match phase {
+            ConnectionPhase::Queued => self.limits.queued,
+            ConnectionPhase::Handshake => self.limits.handshakes,
+            ConnectionPhase::Anonymous => self.limits.anonymous,
+            ConnectionPhase::Verified => return self.verified.len() < self.limits.connections,
+        };
+        self.group(phase).len() < limit || self.evict(phase, None)
+    }
+
+    fn next_number(&mut self) -> u64 {
         self.next += 1;
-        self.by_id.insert(id, ConnectionEntry { source, phase: ConnectionPhase::Handshake, evicted });
-        self.handshake.insert(source, id, ());
+        self.next
+    }
+
+    fn insert(&mut self, source: IpAddr, evicted: CancellationToken) -> u64 {
+        let (id, phase) = (self.next_number(), ConnectionPhase::Queued);
+        self.reserve(phase);
+        self.by_id.insert(id, ConnectionEntry { source, phase, position: id, guards: 0, evicted });
+        self.queued.insert(source, id, id);
         id
+    }
+
+    fn set_phase(&mut self, id: u64, phase: ConnectionPhase) -> Result<(), ConnectionLimitError> {
+        if !self.by_id.contains_key(&id) || !self.reserve(phase) {
+            return Err(ConnectionLimitError::Connections);
+        }
+        let entry = self.remove(id).ok_or(ConnectionLimitError::Connections)?;
+        let position = self.next_number();
+        self.group(phase).insert(entry.source, position, id);
+        self.by_id.insert(id, ConnectionEntry { phase, position, ..entry });
+        Ok(())
+    }
+
+    /// Returns `None` if the connection needs no guard, or cannot get one.
+    fn add_guard(&mut self, id: u64) -> Option<()> {
+        let entry = self.by_id.get(&id)?;
+        if entry.phase == ConnectionPhase::Anonymous {
+            self.set_phase(id, ConnectionPhase::Verified).ok()?;
+        } else if entry.guards == 0 {
+            return None;
+        }
+        self.by_id.get_mut(&id)?.guards += 1;
+        Some(())
+    }
+
+    fn remove_guard(&mut self, id: u64) {
+        let Some(entry) = self.by_id.get_mut(&id) else { return };
+        entry.guards -= 1;
+        if entry.guards == 0 {
+            // This cannot fail: at the limit, an older anonymous connection is evicted.
+            let _ = self.set_phase(id, ConnectionPhase::Anonymous);
+        }
     }
 
     fn remove(&mut self, id: u64) -> Option<ConnectionEntry> {
         let entry = self.by_id.remove(&id)?;
-        self.group(entry.phase).remove(entry.source, id);
+        self.group(entry.phase).remove(entry.source, entry.position);
         Some(entry)
     }
 
@@ -174,10 +237,11 @@ impl ConnectionTable {
     fn evict(&mut self, phase: ConnectionPhase, source: Option<IpAddr>) -> bool {
         let group = self.group(phase);
         let oldest = match source {
-            Some(source) => group.oldest_of(source),
-            None => group.victim(|()| true).map(|(_, id)| id),
+            Some(source) => group.oldest_of(source).map(|position| (source, position)),
+            None => group.victim(|_| true),
         };
-        let Some(entry) = oldest.and_then(|id| self.remove(id)) else { return false };
+        let id = oldest.and_then(|(source, position)| group.remove(source, position));
+        let Some(entry) = id.and_then(|id| self.by_id.remove(&id)) else { return false };
         entry.evicted.cancel();
         true
     }
@@ -193,84 +257,4 @@ pub fn source(address: IpAddr) -> IpAddr {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn registry(
-        handshakes: usize,
-        anonymous: usize,
-        connections: usize,
-        per_source: usize,
-    ) -> ConnectionRegistry {
-        ConnectionRegistry::new(&AcceptorLimits {
-            handshakes,
-            anonymous,
-            connections,
-            per_source,
-            ..AcceptorLimits::default()
-        })
-    }
-
-    fn is_evicted(slot: &ConnectionSlot) -> bool {
-        slot.evicted.is_cancelled()
-    }
-
-    #[test]
-    fn a_flood_evicts_itself_and_not_a_lone_client() {
-        let registry = registry(4, 8, 8, 8);
-        let lone = registry.register("10.0.0.1".parse().unwrap());
-        let flood: Vec<ConnectionSlot> =
-            (0..20).map(|_| registry.register("10.0.0.2".parse().unwrap())).collect();
-        assert!(!is_evicted(&lone));
-        assert_eq!(flood.iter().filter(|s| !is_evicted(s)).count(), 3);
-        assert!(flood[17..].iter().all(|s| !is_evicted(s)), "the newest stay");
-        assert_eq!(lone.promote(ConnectionPhase::Verified), Ok(()));
-        assert_eq!(
-            flood[0].promote(ConnectionPhase::Verified),
-            Err(ConnectionLimitError::Connections),
-            "an evicted one has no place"
-        );
-    }
-
-    #[test]
-    fn verified_connections_are_refused_and_never_evicted() {
-        let registry = registry(8, 8, 2, 8);
-        let slots: Vec<ConnectionSlot> =
-            (0..3).map(|_| registry.register("10.0.0.1".parse().unwrap())).collect();
-        let results: Vec<_> = slots.iter().map(|s| s.promote(ConnectionPhase::Verified)).collect();
-        assert_eq!(results, [Ok(()), Ok(()), Err(ConnectionLimitError::Connections)]);
-        assert!(!slots.iter().any(is_evicted));
-    }
-
-    #[test]
-    fn new_anonymous_connections_evict_older_ones() {
-        let registry = registry(8, 2, 8, 8);
-        let slots: Vec<ConnectionSlot> =
-            (0..3).map(|_| registry.register("10.0.0.1".parse().unwrap())).collect();
-        assert!(slots.iter().all(|s| s.promote(ConnectionPhase::Anonymous).is_ok()));
-        assert_eq!(slots.iter().map(is_evicted).collect::<Vec<_>>(), [true, false, false]);
-    }
-
-    #[test]
-    fn per_source_limit_counts_an_ipv6_64_as_one_source() {
-        let registry = registry(8, 8, 8, 1);
-        let first = registry.register("2001:db8::1".parse().unwrap());
-        let same = registry.register("2001:db8::ffff:1".parse().unwrap());
-        let other = registry.register("2001:db8:0:1::1".parse().unwrap());
-        assert_eq!(first.promote(ConnectionPhase::Verified), Ok(()));
-        assert_eq!(same.promote(ConnectionPhase::Verified), Err(ConnectionLimitError::Source));
-        assert_eq!(other.promote(ConnectionPhase::Verified), Ok(()));
-        drop(first);
-        assert_eq!(same.promote(ConnectionPhase::Verified), Ok(()));
-    }
-
-    #[test]
-    fn dropping_a_slot_frees_it() {
-        let registry = registry(8, 8, 1, 8);
-        let slot = registry.register("10.0.0.1".parse().unwrap());
-        slot.promote(ConnectionPhase::Verified).unwrap();
-        drop(slot);
-        let entries = registry.lock();
-        assert_eq!((entries.by_id.len(), entries.verified.len(), entries.verified.is_empty()), (0, 0, true));
-    }
-}
+mod tests;

@@ -1,6 +1,7 @@
 //! The lifecycle of an accepted connection: handshake, admission, serving and closing.
 
-use super::conn_limit::{ConnectionPhase, ConnectionRegistry, ConnectionSlot};
+use super::conn_limit::{ClientConnection, ConnectionPhase, ConnectionRegistry, ConnectionSlot};
+use super::handshake_queue::HandshakeQueue;
 use super::{AcceptorLimits, Revocations};
 use sealane_core::time::Millis;
 use sealane_trust::svid::Svid;
@@ -11,7 +12,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
@@ -65,6 +65,8 @@ pub struct AcceptedConnection {
     pub peer: PeerIdentity,
     /// The peer's address.
     pub remote: SocketAddr,
+    /// The handle that protects the connection from eviction.
+    pub client: ClientConnection,
     /// The local address.
     pub local: SocketAddr,
     /// Cancelled when the connection should drain: finish open requests and start no new ones.
@@ -74,7 +76,7 @@ pub struct AcceptedConnection {
 }
 
 pub(super) struct AcceptorContext {
-    pub(super) tls: TlsAcceptor,
+    pub(super) handshakes: HandshakeQueue,
     pub(super) limits: AcceptorLimits,
     pub(super) revocations: Revocations,
     pub(super) registry: ConnectionRegistry,
@@ -99,7 +101,7 @@ pub(super) async fn serve<H, F>(
             return;
         }
         () = context.drain.cancelled() => return,
-        accepted = handshake(&context, stream, remote) => accepted,
+        accepted = handshake(&context, stream, remote, &slot) => accepted,
     };
     let Some(accepted) = accepted else { return };
     let phase = if accepted.peer == PeerIdentity::Anonymous {
@@ -120,7 +122,8 @@ pub(super) async fn serve<H, F>(
             tracing::info!(%remote, peer = peer.id(), "closed the connection, because the peer's certificate expired or \
                                                        was revoked");
         }
-        () = handler(accepted) => {}
+        // The box keeps the handler's state out of the tasks that are still queued.
+        () = Box::pin(handler(accepted)) => {}
     }
 }
 
@@ -128,6 +131,7 @@ async fn handshake(
     context: &AcceptorContext,
     stream: TcpStream,
     remote: SocketAddr,
+    slot: &ConnectionSlot,
 ) -> Option<AcceptedConnection> {
     let local = stream.local_addr().ok()?;
     if let Err(error) =
@@ -136,18 +140,8 @@ async fn handshake(
         tracing::debug!(%remote, %error, "cannot set socket options");
         return None;
     }
-    let timeout = context.limits.handshake_timeout;
-    let stream = match tokio::time::timeout(timeout, context.tls.accept(stream)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
-            tracing::debug!(%remote, %error, "handshake failed");
-            return None;
-        }
-        Err(_) => {
-            tracing::debug!(%remote, "handshake timed out");
-            return None;
-        }
-    };
+    let stream = context.handshakes.accept(stream, slot).await;
+    let stream = stream.inspect_err(|error| tracing::debug!(%remote, %error, "handshake failed")).ok()?;
     let peer = PeerIdentity::of(tls::peer(stream.get_ref().1), clock::now());
     let refuses = context.limits.revocation_grace_period.is_zero();
     if refuses && peer.svid().is_some_and(|svid| context.revocations.is_revoked(svid)) {
@@ -155,7 +149,7 @@ async fn handshake(
         return None;
     }
     let (drain, limits) = (context.drain.child_token(), context.limits.clone());
-    Some(AcceptedConnection { stream, peer, remote, local, drain, limits })
+    Some(AcceptedConnection { stream, peer, remote, client: slot.client().clone(), local, drain, limits })
 }
 
 /// Sets `TCP_NODELAY`, keepalive and `TCP_USER_TIMEOUT`, so that a dead peer is detected both with unacknowledged data and

@@ -11,9 +11,11 @@ pub struct AcceptorLimits {
     pub anonymous: usize,
     /// The maximum number of open connections per source: an IPv4 address, or an IPv6 /64 (one host can own a whole /64).
     pub per_source: usize,
+    /// The maximum number of connections whose TLS handshake has not started.
+    pub queued: usize,
     /// The maximum number of concurrent TLS handshakes.
     pub handshakes: usize,
-    /// The TLS handshake timeout.
+    /// The TLS handshake timeout. A connection may also wait this long in the handshake queue.
     pub handshake_timeout: Duration,
     /// How long open connections may drain: after shutdown, and before a peer's certificate expires.
     pub drain: Duration,
@@ -44,6 +46,7 @@ impl Default for AcceptorLimits {
             // The per-source connection limit is high, because all peers may share one address: behind a NAT, or 127.0.0.1
             // on one machine.
             per_source: 2048,
+            queued: 2048,
             // Each TLS handshake in progress holds about 20 KiB of memory.
             handshakes: 512,
             handshake_timeout: Duration::from_secs(5),

@@ -170,7 +170,7 @@ async fn a_revoked_peer_is_cut_off_and_stays_out() {
 #[tokio::test]
 async fn a_flood_of_half_open_connections_does_not_shut_others_out() {
     let limits = AcceptorLimits {
-        handshakes: 64,
+        queued: 64,
         handshake_timeout: Duration::from_secs(600),
         ..AcceptorLimits::default()
     };
@@ -194,6 +194,50 @@ async fn a_flood_of_half_open_connections_does_not_shut_others_out() {
         assert!(tokio::time::Instant::now() < until, "{open} half-open connections are kept");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+#[tokio::test]
+async fn a_burst_above_the_handshake_limit_is_served_without_a_retry() {
+    let limits =
+        AcceptorLimits { handshakes: 40, handshake_timeout: TEST_TIMEOUT, ..AcceptorLimits::default() };
+    let served = serve(limits).await;
+    let (connector, mut clients) = (TlsConnector::from(served.client(None)), tokio::task::JoinSet::new());
+    // The acceptor shares this thread, so it finds all connections in its listen queue.
+    for _ in 0..100 {
+        let handshake =
+            connector.connect(ServerName::try_from("ignored").unwrap(), connect_and_send(&served, &[]));
+        clients.spawn(async move { line(&mut handshake.await?).await });
+    }
+    assert_eq!(clients.join_all().await.iter().flatten().count(), 100);
+}
+
+#[tokio::test]
+async fn clients_that_left_get_no_handshake_and_stalled_clients_hold_no_permit() {
+    let served =
+        serve(AcceptorLimits { handshake_timeout: Duration::from_secs(600), ..AcceptorLimits::default() })
+            .await;
+    let (name, mut hello) = (ServerName::try_from("ignored").unwrap(), Vec::new());
+    rustls::ClientConnection::new(served.client(None), name).unwrap().write_tls(&mut hello).unwrap();
+    let mut clients = Vec::new();
+    for has_left in [true, false].repeat(20) {
+        let stream = connect_and_send(&served, &hello);
+        if has_left {
+            socket2::SockRef::from(&stream).shutdown(std::net::Shutdown::Write).unwrap();
+        }
+        clients.push((stream, has_left));
+    }
+    for (stream, has_left) in &mut clients {
+        let server_hello = tokio::time::timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap();
+        assert_eq!(server_hello.is_err(), *has_left);
+    }
+}
+
+/// Connects without yielding to the acceptor.
+fn connect_and_send(served: &TestAcceptor, bytes: &[u8]) -> TcpStream {
+    let mut stream = std::net::TcpStream::connect(served.address).unwrap();
+    io::Write::write_all(&mut stream, bytes).unwrap();
+    stream.set_nonblocking(true).unwrap();
+    TcpStream::from_std(stream).unwrap()
 }
 
 fn is_open(stream: &TcpStream) -> bool {
