@@ -29,8 +29,7 @@ use sealane_core::name::{NameError, Namespace, PodUid, ServiceAccount, TrustDoma
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_server::Identity;
-use sealane_runtime::acceptor::PeerIdentity;
-use sealane_runtime::grpc::RemoteAddr;
+use sealane_runtime::acceptor::{ClientConnection, PeerIdentity};
 use sealane_trust::csr::Csr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,9 +58,10 @@ impl Identity for IdentityService {
         &self,
         request: Request<wire::IssueRequest>,
     ) -> Result<Response<wire::IssueReply>, Status> {
+        let client = client_connection(&request)?;
         let wire::IssueRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let claim = match self.tokens.redeem(&token, csr.public_key_hash()).await {
+        let claim = match self.tokens.redeem(&token, csr.public_key_hash(), &client).await {
             RedeemOutcome::Granted(claim) => claim,
             RedeemOutcome::Refused(reason) => return Err(Status::permission_denied(reason)),
             RedeemOutcome::Failed(error) => {
@@ -78,17 +78,14 @@ impl Identity for IdentityService {
         &self,
         request: Request<wire::IssueToPodRequest>,
     ) -> Result<Response<wire::IssueReply>, Status> {
-        let Some(RemoteAddr(remote)) = request.extensions().get::<RemoteAddr>().copied() else {
-            return Err(Status::internal("the agent cannot determine the source address of this request"));
-        };
-        // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
-        let from = remote.ip().to_canonical();
+        let client = client_connection(&request)?;
+        let from = client.address();
         let wire::IssueToPodRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let attested = match node_grant::is_node_grant(&token) {
             true => node_grant::verify(&self.ca, &token, sealane_trust::clock::now())
                 .and_then(|(namespace, uid)| self.pods.attest_worker(&namespace, uid, from)),
-            false => self.pods.attest(&token, from).await,
+            false => self.pods.attest(&token, &client).await,
         };
         let pod_identity = attested.inspect_err(|denial| {
             tracing::warn!(%from, reason = denial.reason(), "no certificate issued for a pod's ServiceAccount token");
@@ -143,6 +140,15 @@ impl Identity for IdentityService {
         };
         self.reply(&csr, id, pod.as_ref())
     }
+}
+
+/// The connection on which a request arrived.
+///
+/// # Errors
+/// Fails if the request did not come through an acceptor.
+pub fn client_connection<T>(request: &Request<T>) -> Result<ClientConnection, Status> {
+    let client = request.extensions().get::<ClientConnection>().cloned();
+    client.ok_or_else(|| Status::internal("the agent cannot determine the source address of this request"))
 }
 
 impl IdentityService {

@@ -17,7 +17,7 @@ pub use error_text::describe_watch_error;
 pub use event::AgentEventRecorder;
 pub use event::{EventSpec, event, pod_reference, record_event};
 pub use restore_detection::{RelistReason, RelistSignal, RestoreDetector};
-pub use token_review::TokenReviewClient;
+pub use token_review::{TokenReviewClient, TokenReviewError};
 
 pub use client::is_conflict;
 pub use client::{

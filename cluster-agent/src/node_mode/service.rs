@@ -6,7 +6,7 @@
 use super::assignments::{Assignment, NodeAssignments};
 use super::controller::{NodeModeController, target};
 use sealane_agent_identity::ca::ClusterCa;
-use sealane_agent_identity::workload::{NodeSupervisor, PodAttestor, node_grant};
+use sealane_agent_identity::workload::{NodeSupervisor, PodAttestor, client_connection, node_grant};
 use sealane_agent_model::import_index::node_imports;
 use sealane_agent_model::index::{NodeProxyInstallation, WorkerCondition};
 use sealane_agent_model::proxy_config::SharedProxyConfig;
@@ -15,11 +15,9 @@ use sealane_proto::agent::v1::node_request::Kind;
 use sealane_proto::agent::v1::node_server::Node;
 use sealane_proto::agent::v1::{EnrolledPod, NodeHello, NodeImports, NodePods, NodeRequest, WorkerReport};
 use sealane_proto::hello;
-use sealane_runtime::grpc::RemoteAddr;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -54,7 +52,7 @@ impl Node for NodeService {
         &self,
         request: Request<Streaming<NodeRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let source = source_address(&request)?;
+        let client = client_connection(&request)?;
         let mut requests = request.into_inner();
         let Ok(Ok(Some(NodeRequest { kind: Some(Kind::Hello(first)) }))) =
             timeout(HELLO_TIMEOUT, requests.message()).await
@@ -67,7 +65,7 @@ impl Node for NodeService {
             // During an uninstall the agent may no longer be able to verify the token. The answer is no secret.
             drop(sender.try_send(Ok(NodePods::default())));
         } else {
-            let supervisor = self.pods.attest_supervisor(&first.token, source).await?;
+            let supervisor = self.pods.attest_supervisor(&first.token, &client).await?;
             tokio::spawn(self.clone().run_stream(supervisor, requests, sender));
         }
         Ok(Response::new(ReceiverStream::new(lists)))
@@ -79,7 +77,7 @@ impl Node for NodeService {
     ) -> Result<Response<Self::WatchImportsStream>, Status> {
         negotiate(request.get_ref())?;
         let supervisor =
-            self.pods.attest_supervisor(&request.get_ref().token, source_address(&request)?).await?;
+            self.pods.attest_supervisor(&request.get_ref().token, &client_connection(&request)?).await?;
         let ((sender, changes), service) = (mpsc::channel(1), self.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -90,11 +88,6 @@ impl Node for NodeService {
         });
         Ok(Response::new(ReceiverStream::new(changes)))
     }
-}
-
-fn source_address<T>(request: &Request<T>) -> Result<IpAddr, Status> {
-    let remote = request.extensions().get().map(|RemoteAddr(remote)| remote.ip().to_canonical());
-    remote.ok_or_else(|| Status::internal("the agent cannot determine the source address of this request"))
 }
 
 fn negotiate(first: &NodeHello) -> Result<(), Status> {

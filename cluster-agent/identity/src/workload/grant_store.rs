@@ -4,11 +4,12 @@ use crate::ca::ClusterCa;
 use crate::key_store::{AgentKeyStore, SecretKeyStore};
 use crate::state_dir::StateDir;
 use crate::token_grant::{RedeemOutcome, WorkloadTokenRecord};
+use sealane_runtime::acceptor::ClientConnection;
 use sealane_runtime::file::{self, FileAccess};
+use sealane_runtime::lifo_semaphore::LifoSemaphore;
 use sealane_trust::clock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::Mutex;
 
 const MAX_FILE_BYTES: u64 = 16 * 1024;
 
@@ -18,7 +19,7 @@ pub struct WorkloadTokenStore {
     backend: TokenStoreBackend,
     /// The lock that serializes the redemption of workload tokens, so that two clients cannot both find a token unused.
     /// Across agent replicas, the Secret's resource version ensures this.
-    redeem_lock: Arc<Mutex<()>>,
+    redeem_lock: LifoSemaphore,
 }
 
 #[derive(Debug)]
@@ -31,7 +32,10 @@ impl WorkloadTokenStore {
     /// Stores tokens in a state directory.
     #[must_use]
     pub fn new(state: StateDir) -> Self {
-        WorkloadTokenStore { backend: TokenStoreBackend::Directory(state), redeem_lock: Arc::default() }
+        WorkloadTokenStore {
+            backend: TokenStoreBackend::Directory(state),
+            redeem_lock: LifoSemaphore::new(1),
+        }
     }
 
     /// Stores tokens in the same place as the key store. With Secrets, each token must carry the cluster's seal (an HMAC).
@@ -41,12 +45,13 @@ impl WorkloadTokenStore {
             AgentKeyStore::Directory(state) => TokenStoreBackend::Directory(state.clone()),
             AgentKeyStore::Secrets(secrets) => TokenStoreBackend::Secrets(secrets.clone(), ca.clone()),
         };
-        WorkloadTokenStore { backend, redeem_lock: Arc::default() }
+        WorkloadTokenStore { backend, redeem_lock: LifoSemaphore::new(1) }
     }
 
     /// Redeems a workload token for a proxy's key. Only the first key that presents the token can use it.
-    pub async fn redeem(&self, secret: &[u8], key: [u8; 32]) -> RedeemOutcome {
-        let guard = self.redeem_lock.clone().lock_owned().await;
+    pub async fn redeem(&self, secret: &[u8], key: [u8; 32], client: &ClientConnection) -> RedeemOutcome {
+        let guard = self.redeem_lock.acquire(client.source()).await;
+        let _eviction_guard = client.protect();
         match &self.backend {
             TokenStoreBackend::Directory(state) => {
                 let path = grant_path(state, secret);

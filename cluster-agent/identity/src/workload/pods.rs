@@ -13,6 +13,7 @@ use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{Namespace, PodKey, PodUid, TrustDomain};
 use sealane_core::node_mode::{NODE_PROXY, NODE_PROXY_AUDIENCE};
+use sealane_runtime::acceptor::{ClientConnection, EvictionGuard};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
@@ -57,6 +58,8 @@ pub struct NodeSupervisor {
     /// The node that it runs on.
     pub node: String,
     binding: PodBinding,
+    /// A supervisor has no client certificate, and a cluster may have more nodes than the limit of anonymous connections.
+    _eviction_guard: Arc<EvictionGuard>,
 }
 
 /// The reason why a pod is denied a certificate.
@@ -160,7 +163,11 @@ impl PodAttestor {
     }
 
     /// Verifies a ServiceAccount token that came from `from`, and returns its pod.
-    pub(crate) async fn attest(&self, token: &str, from: IpAddr) -> Result<PodBinding, AttestationError> {
+    pub(crate) async fn attest(
+        &self,
+        token: &str,
+        from: &ClientConnection,
+    ) -> Result<PodBinding, AttestationError> {
         self.reviews()?;
         let (claimed, audience) = self.unverified_binding(token)?;
         self.review(token, claimed, audience, from).await
@@ -180,7 +187,11 @@ AttestationError::Refused(
     ///
     /// # Errors
     /// Fails for the token of any other ServiceAccount, and if it cannot be verified now.
-    pub async fn attest_supervisor(&self, token: &str, from: IpAddr) -> Result<NodeSupervisor, Status> {
+    pub async fn attest_supervisor(
+        &self,
+        token: &str,
+        from: &ClientConnection,
+    ) -> Result<NodeSupervisor, Status> {
         let claimed = PodBinding::from_unverified_token(token, NODE_PROXY_AUDIENCE)
             .map_err(AttestationError::Refused)?;
         if (claimed.pod.namespace.as_str(), claimed.account.as_str()) != (NODE_PROXY, NODE_PROXY) {
@@ -193,6 +204,7 @@ AttestationError::Refused(
         Ok(NodeSupervisor {
             node: node.ok_or_else(|| Status::unavailable("the supervisor's pod is on no node"))?.to_string(),
             binding,
+            _eviction_guard: Arc::new(from.protect()),
         })
     }
 
@@ -231,10 +243,10 @@ AttestationError::Refused(
         token: &str,
         claimed: PodBinding,
         audience: &str,
-        from: IpAddr,
+        from: &ClientConnection,
     ) -> Result<PodBinding, AttestationError> {
-        self.check_source_address(&claimed, from)?;
-        let status = self.reviews()?.review(token, audience).await;
+        self.check_source_address(&claimed, from.address())?;
+        let status = self.reviews()?.review(token, audience, from).await;
         let status = status.map_err(|why| {
             AttestationError::Unavailable(format!(
                 "cannot verify the ServiceAccount token with the API server: {why}"
@@ -249,7 +261,7 @@ AttestationError::Refused(
                     .to_owned(),
             ));
         }
-        self.check_source_address(&binding, from)?;
+        self.check_source_address(&binding, from.address())?;
         Ok(binding)
     }
 
@@ -425,7 +437,8 @@ mod tests {
 
         let owner = json!({"namespace": "shop", "pod": {"name": "a", "uid": "u-1"}, "serviceaccount": {"name": NODE_PROXY, "uid": "u-2"}});
         let token = unsigned(&json!({"aud": [NODE_PROXY_AUDIENCE], "kubernetes.io": owner}));
-        let refusal = pods.attest_supervisor(&token, "10.0.0.1".parse().unwrap()).await.unwrap_err();
+        let client = ClientConnection::detached([10, 0, 0, 1].into());
+        let refusal = pods.attest_supervisor(&token, &client).await.unwrap_err();
         assert!(refusal.message().starts_with("only the ServiceAccount"), "{refusal}");
     }
 

@@ -172,6 +172,7 @@ mod tests {
     use crate::token_grant::{RedeemOutcome, ValidatedSubject};
     use crate::workload::grant_store::WorkloadTokenStore;
     use sealane_core::time::Millis;
+    use sealane_runtime::acceptor::ClientConnection;
 
     fn agent(directory: &Path) -> StateDir {
         let state = StateDir::create(directory).unwrap();
@@ -189,6 +190,7 @@ mod tests {
     #[tokio::test]
     async fn a_token_is_good_for_one_key() {
         let directory = tempfile::tempdir().unwrap();
+        let client = ClientConnection::detached([10, 0, 0, 1].into());
         let grants = WorkloadTokenStore::new(agent(directory.path()));
         let out = directory.path().join("token");
         let claim = TokenSubject::workload(&"shop".parse().unwrap(), &"cart".parse().unwrap());
@@ -202,11 +204,11 @@ mod tests {
             "shop".parse().unwrap(),
             "cart".parse().unwrap(),
         ));
-        assert_eq!(grants.redeem(&secret, [1; 32]).await, granted);
-        assert_eq!(grants.redeem(&secret, [1; 32]).await, granted);
-        assert!(matches!(grants.redeem(&secret, [2; 32]).await, RedeemOutcome::Refused(_)));
-        assert!(matches!(grants.redeem(&[0; 32], [1; 32]).await, RedeemOutcome::Refused(_)));
-        assert!(matches!(grants.redeem(b"../../x", [1; 32]).await, RedeemOutcome::Refused(_)));
+        assert_eq!(grants.redeem(&secret, [1; 32], &client).await, granted);
+        assert_eq!(grants.redeem(&secret, [1; 32], &client).await, granted);
+        assert!(matches!(grants.redeem(&secret, [2; 32], &client).await, RedeemOutcome::Refused(_)));
+        assert!(matches!(grants.redeem(&[0; 32], [1; 32], &client).await, RedeemOutcome::Refused(_)));
+        assert!(matches!(grants.redeem(b"../../x", [1; 32], &client).await, RedeemOutcome::Refused(_)));
     }
 
     #[tokio::test]
@@ -231,11 +233,12 @@ mod tests {
     async fn an_expired_token_is_refused_and_swept() {
         let directory = tempfile::tempdir().unwrap();
         let state = agent(directory.path());
+        let client = ClientConnection::detached([10, 0, 0, 1].into());
         let grants = WorkloadTokenStore::new(state.clone());
         let grant = WorkloadTokenRecord::new(TokenSubject::Gateway, Millis(0), Duration::from_millis(1));
         let path = grant_path(&state, &[9; 32]);
         file::write(&path, &serde_json::to_vec(&grant).unwrap(), FileAccess::Private).unwrap();
-        assert!(matches!(grants.redeem(&[9; 32], [1; 32]).await, RedeemOutcome::Refused(_)));
+        assert!(matches!(grants.redeem(&[9; 32], [1; 32], &client).await, RedeemOutcome::Refused(_)));
         grants.sweep().unwrap();
         assert!(!path.exists());
     }
