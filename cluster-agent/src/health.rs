@@ -3,4 +3,5 @@
 pub mod gateways;
 pub mod peer_probe;
 pub(crate) mod proxy_reconnect;
+mod reconnect_grace;
 pub mod sidecar_audit;

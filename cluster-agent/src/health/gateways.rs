@@ -17,6 +17,7 @@ pub use external_address::{ExternalAddressChannels, ExternalGatewayAddresses, wa
 pub use port_probe::{GatewayPortProber, run_port_prober};
 pub use system_pods::{PodInfoPublisher, ReadyGateways, SystemWorkloads};
 
+use super::reconnect_grace::ReconnectGracePeriod;
 use crate::proxy_api::registry::ProxyRegistry;
 use sealane_agent_model::gateway_state::{GatewayLiveness, GatewayState, GatewayStates};
 use sealane_agent_model::index::ClusterIndex;
@@ -33,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a gateway may be absent before it counts as down, also after the agent starts. A gateway that restarts, or
-/// reconnects to a restarted agent, is back by then.
+/// reconnects to a restarted agent, is back by then, unless it waits among many other proxies: see [`ReconnectGracePeriod`].
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The source of gateway liveness.
@@ -96,13 +97,16 @@ fn reported_address(inbound_address: &str) -> Option<SocketAddr> {
 /// The last-seen time and state of each gateway.
 #[derive(Debug)]
 struct GatewayLivenessTracker {
-    since: Instant,
+    grace_period: ReconnectGracePeriod,
     last: BTreeMap<Option<SocketAddr>, (Instant, GatewayState)>,
 }
 
 impl GatewayLivenessTracker {
     fn new(now: Instant) -> Self {
-        GatewayLivenessTracker { since: now, last: BTreeMap::new() }
+        GatewayLivenessTracker {
+            grace_period: ReconnectGracePeriod::new(now, LIVENESS_TIMEOUT),
+            last: BTreeMap::new(),
+        }
     }
 
     fn observe(&mut self, now: Instant, states: Option<GatewayStates>) -> GatewayLiveness {
@@ -111,7 +115,7 @@ impl GatewayLivenessTracker {
         self.last.retain(|_, (seen, _)| now.duration_since(*seen) < LIVENESS_TIMEOUT);
         GatewayLiveness {
             gateways: self.last.iter().map(|(gateway, (_, state))| (*gateway, *state)).collect(),
-            complete: now.duration_since(self.since) >= LIVENESS_TIMEOUT,
+            complete: self.grace_period.has_ended(now),
         }
     }
 }
@@ -129,6 +133,9 @@ pub async fn run_liveness_tracker(
         tokio::select! {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
+        }
+        if let GatewayLivenessSource::Connections(proxies) = &source {
+            seen.grace_period.observe(Instant::now(), proxies.borrow().len());
         }
         let now = seen.observe(Instant::now(), source.states());
         if watch_ext::send_if_changed(&liveness, now.clone()) {

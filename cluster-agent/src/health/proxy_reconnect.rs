@@ -3,6 +3,7 @@
 //! A proxy without a config stream forwards a call to an unknown address unchanged. So until the wait ends, the sink gives no
 //! import a new address or port, and DNS resolves no new import.
 
+use super::reconnect_grace::ReconnectGracePeriod;
 use super::sidecar_audit::disconnection_kind;
 use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState};
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
@@ -18,6 +19,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns when the proxy of every pod has a configuration from this replica, or [`RECONNECT_TIMEOUT`] after there is one.
+/// The wait is extended while more proxies connect.
 pub(crate) async fn wait(
     index: Arc<RwLock<ClusterIndex>>,
     mut config: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
@@ -39,13 +41,15 @@ pub(crate) async fn wait(
 }
 
 async fn wait_for_pods(index: &RwLock<ClusterIndex>, connected: impl Fn() -> BTreeSet<String>) {
-    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    let mut grace_period = ReconnectGracePeriod::new(Instant::now(), RECONNECT_TIMEOUT);
     loop {
-        let pods = count_missing(&connected(), &index.read().unwrap_or_else(PoisonError::into_inner));
+        let connected = connected();
+        grace_period.observe(Instant::now(), connected.len());
+        let pods = count_missing(&connected, &index.read().unwrap_or_else(PoisonError::into_inner));
         if pods == 0 {
             return;
         }
-        if Instant::now() >= deadline {
+        if grace_period.has_ended(Instant::now()) {
             tracing::info!(
                 pods,
                 "some proxies are not connected to this replica: new imports no longer wait for them"
