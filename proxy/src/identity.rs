@@ -248,6 +248,7 @@ impl IdentityManager {
     pub(crate) async fn run_renewal(self, metrics: Arc<ProxyMetrics>, answered: CancellationToken) {
         let mut failures = 0u32;
         let mut is_remembered = false;
+        let mut is_root_dropped = false;
         let mut roots = match &self.pod {
             Some(files) => files.current_roots().await,
             None => None,
@@ -259,6 +260,7 @@ impl IdentityManager {
                 tokio::select! {
                     () = wait_until_due(&svid) => {}
                     () = self.wait_root_dropped(&mut roots) => {
+                        is_root_dropped = true;
                         tracing::warn!("the cluster removed the root certificate that signed this proxy's \
                              certificate: requesting a new certificate");
                     }
@@ -271,7 +273,7 @@ impl IdentityManager {
             }
             match self.renew().await {
                 Ok(()) => {
-                    failures = 0;
+                    (failures, is_root_dropped) = (0, false);
                     tokio::time::sleep(MIN_RENEWAL_INTERVAL).await;
                 }
                 Err(error) => {
@@ -284,10 +286,11 @@ impl IdentityManager {
                             tracing::warn!(%error, left_s, "cannot renew the proxy's certificate yet");
                         }
                     }
-                    // Use a shorter maximum backoff if the certificate has expired but can be renewed: peers reject this
-                    // proxy until the agent renews it.
+                    // Use a shorter maximum backoff if the certificate has expired but can be renewed, or its root was
+                    // dropped: peers reject this proxy until the agent renews it.
                     let max_backoff = match CertValidity::of(&svid, now) {
                         CertValidity::Renewable => MAX_RETRY_BACKOFF,
+                        CertValidity::Valid if is_root_dropped => MAX_RETRY_BACKOFF,
                         CertValidity::Valid | CertValidity::Unrenewable => Duration::from_secs(60),
                     };
                     tokio::time::sleep(backoff(failures, max_backoff)).await;
