@@ -26,6 +26,7 @@ use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
 use sealane_federation_consensus::replica::Replica;
 use segments::HistorySegment;
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -84,9 +85,9 @@ struct HistoryShared {
 struct HistoryReadState {
     segments: Vec<HistorySegment>,
     /// The latest server events (starts, losses, elections) that this server observed.
-    observed: Arc<Vec<HistoryLogEntry>>,
+    observed: Arc<VecDeque<HistoryLogEntry>>,
     /// The latest changes of exports and of their routes.
-    service_changes: Arc<Vec<HistoryLogEntry>>,
+    service_changes: Arc<VecDeque<HistoryLogEntry>>,
     complete_since: Option<Millis>,
     /// The start of the retention period. Queries do not return older entries.
     retained_since: Millis,

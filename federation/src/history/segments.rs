@@ -55,9 +55,9 @@ pub(super) struct HistorySegments {
     all: VecDeque<HistorySegment>,
     last: Option<File>,
     /// The latest server events (starts, losses, elections) that this server observed.
-    observed: Arc<Vec<HistoryLogEntry>>,
+    observed: Arc<VecDeque<HistoryLogEntry>>,
     /// The latest changes of exports and of their routes.
-    pub(super) service_changes: Arc<Vec<HistoryLogEntry>>,
+    pub(super) service_changes: Arc<VecDeque<HistoryLogEntry>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -231,7 +231,7 @@ impl HistorySegments {
     }
 
     /// The latest server events (starts, losses, elections) that this server observed.
-    pub(super) fn observed(&self) -> Arc<Vec<HistoryLogEntry>> {
+    pub(super) fn observed(&self) -> Arc<VecDeque<HistoryLogEntry>> {
         Arc::clone(&self.observed)
     }
 
@@ -246,8 +246,8 @@ impl HistorySegments {
 
 /// Caches an entry in memory if it is an observed server event, or a change of a service's configuration.
 fn cache(
-    observed: &mut Arc<Vec<HistoryLogEntry>>,
-    service_changes: &mut Arc<Vec<HistoryLogEntry>>,
+    observed: &mut Arc<VecDeque<HistoryLogEntry>>,
+    service_changes: &mut Arc<VecDeque<HistoryLogEntry>>,
     entry: &HistoryLogEntry,
 ) {
     let latest = if entry.is_observed() {
@@ -257,8 +257,10 @@ fn cache(
     } else {
         return;
     };
-    latest.drain(..latest.len().saturating_sub(server_events::MAX_CACHED_OBSERVATIONS - 1));
-    latest.push(entry.clone());
+    if latest.len() >= server_events::MAX_CACHED_OBSERVATIONS {
+        latest.pop_front();
+    }
+    latest.push_back(entry.clone());
 }
 
 /// Reads the matching entries in order, and whether the limit cut off earlier ones.
