@@ -409,6 +409,8 @@ pub struct ServerObservation {
     pub last_seen_ms: Option<u64>,
     /// The server's own health report. `None` if it did not respond.
     pub health: Option<ServerHealthReport>,
+    /// Whether the server is still loading its state or replaying its log, and so sends no health report.
+    pub starting: bool,
 }
 
 /// A server's report on its own health.

@@ -3,18 +3,21 @@
 mod data_dir;
 mod init;
 mod join;
+mod listeners;
 mod membership;
 mod metrics_listener;
 mod recover;
 mod restore;
 mod serve;
+mod startup;
 
 pub use data_dir::{ServerDirectory, ServerIdentity};
 pub use init::init;
 pub use join::join;
+pub use listeners::ServerListeners;
 pub use recover::recover;
 pub use restore::restore;
-pub use serve::{RunningServer, ServerListeners, ServerSettings, start, start_with};
+pub use serve::{RunningServer, ServerSettings, start, start_with};
 
 use crate::args::{Args, RunArgs, ServerSubcommand};
 use anyhow::Context;

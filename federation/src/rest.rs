@@ -29,6 +29,7 @@ mod requests;
 mod rollout;
 mod routes;
 mod service;
+pub(crate) mod starting;
 mod status;
 mod tap;
 mod traffic;

@@ -127,7 +127,7 @@ spec:
             {{- if $bundles.enabled }}
             - {name: bundles, containerPort: 7447, protocol: TCP}
             {{- end }}
-          {{- /* A server answers only when it has loaded its state. A large one may take minutes. */}}
+          {{- /* A server of 0.3 or older answers only when it has loaded its state, which may take minutes. */}}
           startupProbe:
             httpGet: {path: /livez, port: status, scheme: HTTPS}
             periodSeconds: 1

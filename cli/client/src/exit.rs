@@ -19,13 +19,15 @@ pub enum CommandFailure {
     /// The status API refused the caller, for example a revoked user.
     #[error("refused: {0}")]
     Forbidden(String),
-    /// No server responded.
+    /// No server responded, or none is available.
     #[error("{message}")]
     Unreachable {
         /// The error of each server.
         message: String,
         /// Whether a server presented a certificate of a root that the context does not trust.
         unknown_issuer: bool,
+        /// Whether every server responded that it is unavailable, so that the network is not the cause.
+        all_responded: bool,
     },
     /// The servers are overloaded.
     #[error("the servers are busy, so try again later: {0}")]
@@ -39,7 +41,7 @@ impl CommandFailure {
     /// No server responded, and no certificate is known to be the cause.
     #[must_use]
     pub fn unreachable(message: String) -> Self {
-        CommandFailure::Unreachable { message, unknown_issuer: false }
+        CommandFailure::Unreachable { message, unknown_issuer: false, all_responded: false }
     }
 }
 

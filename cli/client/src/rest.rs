@@ -475,6 +475,11 @@ enum ServerAttemptError {
     Final(anyhow::Error),
 }
 
+/// A server's own reason why it cannot serve a request now.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ServerUnavailableError(String);
+
 /// Queries the servers one after another, without hedging.
 fn sequential<'a, F: Future>(
     servers: Vec<&'a ServerAddress>,
@@ -491,6 +496,7 @@ async fn first_success<'a, T>(
     answers: impl Stream<Item = (&'a ServerAddress, Result<T, ServerAttemptError>)>,
 ) -> Result<(&'a ServerAddress, T)> {
     let (mut tried, mut busy, mut unknown_issuer) = (Vec::new(), false, false);
+    let mut all_responded = true;
     let mut answers = pin!(answers);
     while let Some((server, answer)) = answers.next().await {
         let error = match answer {
@@ -502,6 +508,7 @@ async fn first_success<'a, T>(
                 error
             }
         };
+        all_responded &= error.is::<ServerUnavailableError>();
         unknown_issuer |= matches!(error.downcast_ref(), Some(HttpsError::UnknownIssuer));
         let (server, error) = (&server.status, format!("{error:#}"));
         tracing::info!(server, error, "a server did not respond");
@@ -510,7 +517,7 @@ async fn first_success<'a, T>(
     let message = tried.join(", ");
     Err(match busy {
         true => CommandFailure::Busy(message).into(),
-        false => CommandFailure::Unreachable { message, unknown_issuer }.into(),
+        false => CommandFailure::Unreachable { message, unknown_issuer, all_responded }.into(),
     })
 }
 
@@ -521,7 +528,7 @@ fn classify_error(status: StatusCode, body: &[u8]) -> ServerAttemptError {
     match error.code {
         ErrorCode::NotFound => ServerAttemptError::Final(CommandFailure::NotFound(error.message).into()),
         ErrorCode::Forbidden => ServerAttemptError::Final(CommandFailure::Forbidden(error.message).into()),
-        ErrorCode::Unavailable => ServerAttemptError::TryNext(anyhow!(error.message)),
+        ErrorCode::Unavailable => ServerAttemptError::TryNext(ServerUnavailableError(error.message).into()),
         ErrorCode::Busy => ServerAttemptError::Busy(anyhow!(error.message)),
         _ => ServerAttemptError::Final(CommandFailure::Refused(error.message).into()),
     }

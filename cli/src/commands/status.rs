@@ -99,7 +99,9 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 
 /// Adds advice to the error if no server responded.
 fn with_advice(mut error: anyhow::Error) -> anyhow::Error {
-    if let Some(CommandFailure::Unreachable { message, unknown_issuer }) = error.downcast_mut() {
+    if let Some(CommandFailure::Unreachable { message, unknown_issuer, all_responded: false }) =
+        error.downcast_mut()
+    {
         *message = match *unknown_issuer {
             true => format!("{message}. If the federation's root was replaced, create a new context"),
             false => format!("{message}: {NO_RESPONSE_HINT}"),
@@ -302,7 +304,17 @@ mod tests {
         let silent = with_advice(CommandFailure::unreachable("10.0.0.1:7444 (refused)".to_owned()).into());
         assert_eq!(silent.to_string(), format!("10.0.0.1:7444 (refused): {NO_RESPONSE_HINT}"));
         assert!(is_transient(&silent), "it keeps its exit code");
-        let untrusted = CommandFailure::Unreachable { message: "a".to_owned(), unknown_issuer: true };
+        let starting = CommandFailure::Unreachable {
+            message: "a".to_owned(),
+            unknown_issuer: false,
+            all_responded: true,
+        };
+        assert_eq!(with_advice(starting.into()).to_string(), "a");
+        let untrusted = CommandFailure::Unreachable {
+            message: "a".to_owned(),
+            unknown_issuer: true,
+            all_responded: false,
+        };
         assert!(with_advice(untrusted.into()).to_string().ends_with("create a new context"));
         assert_eq!(with_advice(CommandFailure::Refused("no".to_owned()).into()).to_string(), "refused: no");
     }

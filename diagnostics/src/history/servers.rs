@@ -70,7 +70,8 @@ mod tests {
     /// Records a health poll in which server 2 responds (`None`) or has been silent for `unheard_ms`. Returns the text of
     /// the history entries.
     fn call(roll: &mut ServerHealthTracker, unheard_ms: Option<u64>) -> String {
-        let server = ServerObservation { last_seen_ms: Some(unheard_ms.unwrap_or(0)), health: None };
+        let server =
+            ServerObservation { last_seen_ms: Some(unheard_ms.unwrap_or(0)), health: None, starting: false };
         let unanswered: Vec<ServerId> = unheard_ms.iter().map(|_| ServerId(2)).collect();
         roll.record_poll(&[(ServerId(2), server)].into(), &unanswered)
             .into_iter()

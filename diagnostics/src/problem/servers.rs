@@ -20,6 +20,8 @@ const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 const CERTIFICATE_SKEW_WINDOW_MS: u64 = 60_000;
 /// A disk with this much free space is never low: a tenth of a large disk is far more than a server needs soon.
 const AMPLE_FREE_DISK_BYTES: u64 = 10 << 30;
+const STARTING_ADVICE: &str =
+    "wait, because a restart would load the state again. The log of a starting server shows its progress";
 
 pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
     let facts = context.facts;
@@ -65,6 +67,10 @@ fn is_silent(facts: &DiagnosisInput<'_>, id: ServerId) -> bool {
     facts.servers.get(&id).is_some_and(ServerObservation::is_silent)
 }
 
+fn is_starting(facts: &DiagnosisInput<'_>, id: ServerId) -> bool {
+    facts.servers.get(&id).is_some_and(|server| server.starting)
+}
+
 /// Names a server for users, by id and address.
 fn describe_server(facts: &DiagnosisInput<'_>, id: ServerId) -> String {
     match facts.state.servers.get(&id) {
@@ -98,6 +104,16 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
         () if spare => "none yet: enough other servers are running".to_owned(),
         () => "none yet; if one more server fails, no changes are possible".to_owned(),
     };
+    let (condition, next_step) = if is_starting(facts, id) {
+        ("is starting", STARTING_ADVICE.to_owned())
+    } else {
+        (
+            "does not answer",
+            format!(
+                "start it, or repair its network. If its disk is lost, run `sealane server remove {id}` and let a new server join"
+            ),
+        )
+    };
     Problem {
         code: Code::ServerUnreachable,
         severity: severity(facts),
@@ -105,10 +121,8 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
         since,
         affected_services: Default::default(),
         affects,
-        message: format!("{} does not answer", describe_server(facts, id)),
-        next_step: format!(
-            "start it, or repair its network. If its disk is lost, run `sealane server remove {id}` and let a new server join"
-        ),
+        message: format!("{} {condition}", describe_server(facts, id)),
+        next_step,
     }
 }
 
@@ -136,7 +150,13 @@ fn no_majority(facts: &DiagnosisInput<'_>, silent: &[ServerId], all: usize) -> P
     let lost = !silent.is_empty() && all.saturating_sub(silent.len()) <= all / 2;
     // Count only the servers that answered just now: one that was seen a moment ago may have just stopped.
     let answering = facts.servers.values().filter(|server| server.health.is_some()).count();
-    let (message, next_step) = if lost {
+    let starting: Vec<ServerId> =
+        facts.servers.keys().copied().filter(|id| is_starting(facts, *id)).collect();
+    let (message, next_step) = if answering <= all / 2 && answering + starting.len() > all / 2 {
+        let names = list(starting.iter().map(|id| describe_server(facts, *id)));
+        let verb = if starting.len() == 1 { "is" } else { "are" };
+        (format!("there is no leader yet, because {names} {verb} starting"), STARTING_ADVICE)
+    } else if lost {
         let names = list(silent.iter().map(|id| describe_server(facts, *id)));
         let verb = if silent.len() == 1 { "does" } else { "do" };
         (

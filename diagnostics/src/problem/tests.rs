@@ -61,7 +61,7 @@ impl DiagnosisFixture {
             issuer: FAR_FUTURE,
             ..ServerHealthReport::default()
         };
-        let server = ServerObservation { last_seen_ms: Some(200), health: Some(health) };
+        let server = ServerObservation { last_seen_ms: Some(200), health: Some(health), starting: false };
         let summary = Some((Arc::default(), 2_000));
         let seen = ClusterObservation {
             last_seen_ms: Some(500),
@@ -128,7 +128,10 @@ impl DiagnosisFixture {
 
     /// Marks a server as stopped `ms` milliseconds ago.
     fn stop(&mut self, server: u64, ms: u64) {
-        self.servers.insert(ServerId(server), ServerObservation { last_seen_ms: Some(ms), health: None });
+        self.servers.insert(
+            ServerId(server),
+            ServerObservation { last_seen_ms: Some(ms), health: None, starting: false },
+        );
     }
 
     /// Marks a cluster as a Kubernetes cluster.

@@ -1,7 +1,9 @@
 //! Starts and stops a server's tasks and listeners.
 
 use super::data_dir::ServerDirectory;
-use super::{membership, metrics_listener};
+use super::listeners::{REVOCATION_GRACE_PERIOD, ServerListeners, grpc_acceptor, status_acceptor};
+use super::metrics_listener::{self, MetricsSource};
+use super::{membership, startup};
 use crate::admission::AdmissionControl;
 use crate::bundle_endpoint::{self, BundleEndpointConfig};
 use crate::context::{self, ServerContext};
@@ -15,7 +17,7 @@ use crate::publish::ViewPublisher;
 use crate::replication::peers::PeerChannels;
 use crate::replication::state_machine::FederationMachine;
 use crate::replication::writer::CommandWriter;
-use crate::rest;
+use crate::rest::{self, starting::StartupProgress};
 use crate::rpc;
 use crate::summaries::problem_cache::ProblemCache;
 use crate::summaries::{SummaryService, SummaryServiceParts};
@@ -35,17 +37,13 @@ use sealane_proto::federation::v1::enroll_server::EnrollServer;
 use sealane_proto::peer::v1::peer_server::PeerServer;
 use sealane_proto::servers::v1::servers_server::ServersServer;
 use sealane_runtime::acceptor::revocation::Revocations;
-use sealane_runtime::acceptor::{AcceptorLimits, BoundedAcceptor};
 use sealane_runtime::grpc::{serve, serve_http};
 use sealane_trust::clock;
 use sealane_trust::svid::Svid;
-use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, ClientAuth, TrustDomainPolicy, server_config};
-use sealane_trust::verify::{ExpiryPolicy, RENEWAL_GRACE_PERIOD};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -54,19 +52,6 @@ use tokio_util::task::TaskTracker;
 
 /// Timeout for transferring leadership at shutdown.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a removed member's connections stay open, so that it can receive the removal error.
-pub(super) const REVOCATION_GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-/// A server's bound listeners.
-#[derive(Debug)]
-pub struct ServerListeners {
-    /// The gRPC listener for servers, agents and administrators.
-    pub grpc: TcpListener,
-    /// The status API listener.
-    pub status: TcpListener,
-    /// The plain HTTP metrics listener.
-    pub metrics: TcpListener,
-}
 
 /// A handle to a running server.
 #[derive(Debug)]
@@ -168,7 +153,12 @@ pub async fn start_with(
     settings: ServerSettings,
 ) -> anyhow::Result<RunningServer> {
     let ServerSettings { renew_admin, web, bundles, .. } = settings.clone();
-    let serving = assemble(&directory, settings).await?;
+    let pki = ServerPki::load(&directory.path, directory.identity.server)?;
+    let pki = Arc::new(pki.with_certificate_ttl(settings.certificate_ttl)?);
+    let progress = StartupProgress::default();
+    let starting = startup::report_startup(&listeners, &pki, progress.clone())?;
+    let serving = assemble(&directory, pki, settings).await?;
+    progress.on_replica_opened(serving.replica.status());
     let (address, status_address) = (listeners.grpc.local_addr()?, listeners.status.local_addr()?);
     let metrics_address = listeners.metrics.local_addr()?;
     let (tasks, stop, revocations) = (TaskTracker::new(), CancellationToken::new(), Revocations::none());
@@ -182,6 +172,7 @@ pub async fn start_with(
     tasks.spawn(serving.clone().sync_config_history(stop.clone()));
     // A snapshot may be minutes old. Serve nobody whom the log has revoked since.
     serving.replica.replayed().await;
+    drop(starting);
     if let Some(config) = bundles {
         tasks.spawn(bundle_endpoint::open(config, &serving, &stop)?);
     }
@@ -203,9 +194,13 @@ pub async fn start_with(
         stop.clone(),
         membership::maintain_membership(serving.clone(), directory.identity, refusing),
     ));
-    tasks.spawn(metrics_listener::serve(listeners.metrics, serving.clone(), stop.clone()));
-    tasks.spawn(serve(grpc_acceptor(&serving, listeners.grpc, &revocations, &stop), routes(&serving)));
-    tasks.spawn(serve_http(status_acceptor(&serving, listeners.status, &revocations, &stop), router));
+    tasks.spawn(metrics_listener::serve(
+        listeners.metrics,
+        MetricsSource::Running(serving.clone()),
+        stop.clone(),
+    ));
+    tasks.spawn(serve(grpc_acceptor(&serving.pki, listeners.grpc, &revocations, &stop), routes(&serving)));
+    tasks.spawn(serve_http(status_acceptor(&serving.pki, listeners.status, &revocations, &stop), router));
     if let Some(web) = web {
         let summaries = serving.summaries.clone();
         tasks.spawn(web.serve(move |why| summaries.set_ui_error(why)));
@@ -220,11 +215,12 @@ async fn run_until_cancelled(stop: CancellationToken, task: impl Future<Output =
     }
 }
 
-async fn assemble(directory: &ServerDirectory, settings: ServerSettings) -> anyhow::Result<ServerContext> {
+async fn assemble(
+    directory: &ServerDirectory,
+    pki: Arc<ServerPki>,
+    settings: ServerSettings,
+) -> anyhow::Result<ServerContext> {
     let me = &directory.identity;
-    let pki = Arc::new(
-        ServerPki::load(&directory.path, me.server)?.with_certificate_ttl(settings.certificate_ttl)?,
-    );
     let peers = PeerChannels::new(pki.identity.clone(), pki.bundle.clone(), me.peers.clone());
     let replica = open_replica(directory, &settings, peers.clone()).await?;
     peers.attach(replica.clone());
@@ -297,48 +293,6 @@ fn routes(serving: &ServerContext) -> tonic::service::Routes {
     .add_service(AdminServer::new(rpc::AdminService::new(s())).max_decoding_message_size(64 * 1024))
     .add_service(ServersServer::new(rpc::ServersService::new(s())).max_decoding_message_size(max))
     .add_service(PeerServer::new(rpc::PeerService::new(s())).max_decoding_message_size(4 * max))
-}
-
-fn grpc_acceptor(
-    serving: &ServerContext,
-    listener: TcpListener,
-    revocations: &Revocations,
-    stop: &CancellationToken,
-) -> BoundedAcceptor {
-    let grace = ExpiryPolicy::Grace(RENEWAL_GRACE_PERIOD);
-    let policy = TrustDomainPolicy::principals(serving.pki.bundle.clone(), |_| true).with_expiry(grace);
-    BoundedAcceptor {
-        listener,
-        tls: server_config(&serving.pki.identity, ClientAuth::Optional(Arc::new(policy)), &[ALPN_H2]),
-        limits: AcceptorLimits {
-            revocation_grace_period: REVOCATION_GRACE_PERIOD,
-            ..AcceptorLimits::default()
-        },
-        revocations: revocations.clone(),
-        shutdown: stop.clone(),
-    }
-}
-
-fn status_acceptor(
-    serving: &ServerContext,
-    listener: TcpListener,
-    revocations: &Revocations,
-    stop: &CancellationToken,
-) -> BoundedAcceptor {
-    let policy = TrustDomainPolicy::principals(serving.pki.bundle.clone(), |_| true);
-    let auth = ClientAuth::Optional(Arc::new(policy));
-    BoundedAcceptor {
-        listener,
-        tls: server_config(&serving.pki.identity, auth, &[ALPN_H2, ALPN_HTTP1]),
-        limits: AcceptorLimits {
-            connections: 512,
-            streams: 64,
-            revocation_grace_period: REVOCATION_GRACE_PERIOD,
-            ..AcceptorLimits::default()
-        },
-        revocations: revocations.clone(),
-        shutdown: stop.clone(),
-    }
 }
 
 /// Renews this server's leaf certificate at half of its lifetime.

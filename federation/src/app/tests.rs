@@ -16,6 +16,7 @@ mod refusals;
 mod restore;
 mod routes;
 mod servers;
+mod startup;
 mod streams;
 mod summaries;
 mod users;

@@ -233,7 +233,7 @@ mod tests {
         let pki = ServerPki::create(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
         let half_a_day = 12 * 3_600_000;
         let health = ServerHealthReport { certificate_ttl_ms: half_a_day, ..ServerHealthReport::default() };
-        let other = ServerObservation { last_seen_ms: Some(0), health: Some(health) };
+        let other = ServerObservation { last_seen_ms: Some(0), health: Some(health), starting: false };
         let reported = |servers: &[(ServerId, ServerObservation)], left| {
             let late = agent_warning_period(&pki, &servers.iter().cloned().collect());
             agent_warning(&"west".parse().unwrap(), (END, Millis(END.0 - left), late), false)

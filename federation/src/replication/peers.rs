@@ -1,18 +1,25 @@
 //! mTLS channels to the other servers, each pinned to that server's identity.
 
 use crate::replication::state_machine::FederationMachine;
+use http::HeaderMap;
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::time::Millis;
 use sealane_federation_consensus::replica::Replica;
+use sealane_runtime::egress::Egress;
 use sealane_runtime::grpc::{ChannelError, DialOptions, channel, fetch_server_time};
+use sealane_runtime::https::HttpsClient;
 use sealane_trust::bundle::Bundle;
-use sealane_trust::tls::{ALPN_H2, TlsIdentity, TrustDomainPolicy, client_config};
+use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, TlsIdentity, TrustDomainPolicy, client_config};
 use sealane_trust::verify::ExpiryPolicy;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::transport::Channel;
+
+/// The response header with which `/readyz` says that the server is still starting.
+pub(crate) const STARTING_HEADER: &str = "sealane-starting";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error creating a channel to another server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -74,10 +81,29 @@ impl PeerChannels {
         let only = move |p: &Principal| *p == Principal::Server(server);
         let policy = Arc::new(TrustDomainPolicy::principals(self.bundle.clone(), only));
         let tls = client_config(Some(&self.identity), policy, &[ALPN_H2]);
-        let options = DialOptions { connect_timeout: Duration::from_secs(1), ..DialOptions::default() };
+        let options = DialOptions { connect_timeout: CONNECT_TIMEOUT, ..DialOptions::default() };
         let made = channel(std::slice::from_ref(&address), tls, &options)?;
         channels.insert(server, (address, made.clone()));
         Ok(made)
+    }
+
+    /// Whether a server says that it is starting. This asks its status port, because its gRPC port serves nobody until then.
+    pub(crate) async fn is_starting(&self, server: ServerId) -> bool {
+        let record =
+            self.replica.get().and_then(|replica| replica.state().1.state.servers.get(&server).cloned());
+        let Some(record) = record else { return false };
+        let only = move |p: &Principal| *p == Principal::Server(server);
+        let policy = Arc::new(TrustDomainPolicy::principals(self.bundle.clone(), only));
+        let client = HttpsClient {
+            tls: client_config(None, policy, &[ALPN_HTTP1]),
+            egress: Egress::default(),
+            connect_timeout: CONNECT_TIMEOUT,
+            response_timeout: CONNECT_TIMEOUT,
+            max_response_bytes: 0,
+        };
+        let url = format!("https://{}/readyz", record.status_address);
+        let response = client.fetch(&url, &HeaderMap::new()).await;
+        response.is_ok_and(|(head, _)| head.headers.contains_key(STARTING_HEADER))
     }
 
     /// Reads a server's clock, even if the skew is so large that the two reject each other's certificates. Use it only for

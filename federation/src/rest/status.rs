@@ -170,7 +170,10 @@ fn warnings(
     }
     all.extend(not_live(standings));
     let silent = raft.progress.keys().filter(|id| reachable(**id, reading) == Some(false));
-    all.extend(silent.map(|id| format!("server {id} does not answer")));
+    all.extend(silent.map(|id| match collected.servers.get(id) {
+        Some(server) if server.starting => format!("server {id} is starting"),
+        _ => format!("server {id} does not answer"),
+    }));
     let (holds, understood) = (reading.state.meta.cluster_version, COMMAND_VERSION);
     if reading.state.is_founded() && holds < understood {
         all.push(format!(
@@ -365,7 +368,7 @@ mod tests {
     fn every_answer_names_the_servers_whose_clocks_are_wrong() {
         let server = |clock_ms| {
             let health = problem::ServerHealthReport { clock_ms, ..problem::ServerHealthReport::default() };
-            problem::ServerObservation { last_seen_ms: Some(0), health: Some(health) }
+            problem::ServerObservation { last_seen_ms: Some(0), health: Some(health), starting: false }
         };
         let servers = [(1, Some(20_000)), (2, Some(5)), (3, Some(-86_400_000)), (4, None)];
         let servers = servers.map(|(id, clock_ms)| (ServerId(id), server(clock_ms))).into();

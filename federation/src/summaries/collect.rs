@@ -50,6 +50,8 @@ struct ServerCollectReply {
     behind: Vec<(ClusterId, u64)>,
     /// The peer server's clock reading, fetched only if the collect request failed.
     time: Option<Millis>,
+    /// Whether the collect request failed because the peer server is still starting.
+    starting: bool,
     /// The summaries cached from the same peer server's earlier replies.
     before: PeerSummaryCache,
     /// The agent summaries that the peer server's reply confirmed as current.
@@ -262,6 +264,7 @@ impl SummaryService {
                 let response = timeout_at(end, self.0.parts.peers.time_of(server)).await;
                 reply.time = response.ok().and_then(Result::ok);
             }
+            reply.starting = timeout_at(end, self.0.parts.peers.is_starting(server)).await.unwrap_or(false);
         }
         reply
     }
@@ -311,7 +314,11 @@ impl SummaryService {
                 .or_else(|| last_responses.get(&id).map(|last_responses| last_responses.at));
             collected.servers.insert(
                 id,
-                ServerObservation { last_seen_ms: at.map(|at| age(at, now)), health: reply.health },
+                ServerObservation {
+                    last_seen_ms: at.map(|at| age(at, now)),
+                    health: reply.health,
+                    starting: reply.starting,
+                },
             );
             for (cluster, piece) in reply.summaries {
                 holders.entry(cluster).or_default().push((id, piece.summary.clone()));

@@ -135,7 +135,7 @@ fn any_server() -> impl Strategy<Value = ServerObservation> {
         },
     );
     (prop::option::of(span()), prop::option::of(health))
-        .prop_map(|(last_seen_ms, health)| ServerObservation { last_seen_ms, health })
+        .prop_map(|(last_seen_ms, health)| ServerObservation { last_seen_ms, health, starting: false })
 }
 
 fn after(steps: &[HistoryStep]) -> TestFederation {

@@ -125,6 +125,22 @@ fn a_server_that_is_gone_is_named_with_its_address() {
 }
 
 #[test]
+fn a_starting_server_is_neither_to_be_replaced_nor_recovered() {
+    let mut bench = DiagnosisFixture::shop();
+    let message = |bench: &DiagnosisFixture| {
+        let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+        assert!(found.next_step.starts_with("wait, because"), "{found:?}");
+        found.message.clone()
+    };
+    bench.stop(2, 9_000);
+    bench.servers.get_mut(&ServerId(2)).unwrap().starting = true;
+    assert_eq!(message(&bench), "server 2 (10.0.0.2:7443) is starting");
+    bench.stop(3, 9_000);
+    bench.has_leader = false;
+    assert_eq!(message(&bench), "there is no leader yet, because server 2 (10.0.0.2:7443) is starting");
+}
+
+#[test]
 fn a_dead_server_names_the_clusters_whose_agents_have_not_failed_over() {
     let mut bench = DiagnosisFixture::shop();
     bench.stop(2, 9_000);

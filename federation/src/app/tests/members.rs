@@ -1,5 +1,5 @@
 use super::harness::{TestMember, TestServers, TestSession, admin_key, subscribe};
-use crate::app::serve::REVOCATION_GRACE_PERIOD;
+use crate::app::listeners::REVOCATION_GRACE_PERIOD;
 use prost::Message;
 use sealane_proto::GOODBYE_PURPOSE;
 use sealane_proto::federation::v1 as pb;
