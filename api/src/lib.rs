@@ -106,6 +106,9 @@ pub struct Status {
     /// Meanwhile, how many of the live clusters send no heartbeats.
     #[serde(default)]
     pub silent_clusters: u32,
+    /// About how many agents wait for a session or a view, because the servers are overloaded.
+    #[serde(default)]
+    pub waiting_agents: u32,
     /// The number of servers.
     pub servers: u32,
     /// The number of clusters in each liveness state (standing): `joining`, `live`, `suspect` or `withdrawn`.

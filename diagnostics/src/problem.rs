@@ -17,6 +17,7 @@ mod gateways;
 mod imports;
 mod manifests;
 mod networks;
+mod overload;
 mod refused_clients;
 mod refused_failovers;
 mod requests;
@@ -34,6 +35,7 @@ pub use context::is_unheard;
 pub use detect::find;
 pub use exports::misspelling;
 pub use networks::PodCidrOverlap;
+pub use overload::waiting_agents;
 pub use refused_clients::{ClientRefusal, RefusalReason, RefusedClient};
 pub use refused_failovers::RefusedFailover;
 pub use requests::{TrafficHistory, error_rate_severity, is_ingress_workload};
@@ -211,6 +213,8 @@ codes! {
     ServerDiskLow = "server-disk-low",
     /// A server's clock is more than ten seconds off.
     ServerClockWrong = "server-clock-wrong",
+    /// Many agents wait for the servers, or a server is far behind in applying the raft log.
+    ServersOverloaded = "servers-overloaded",
     /// A server cannot serve the web UI with sign-in.
     PagesUnavailable = "pages-unavailable",
     /// Most clusters stopped sending heartbeats at once, so the fault may be on the servers' side.
@@ -441,6 +445,19 @@ pub struct ServerHealthReport {
     pub rotating_since: Option<Millis>,
     /// The clients that the server refused recently.
     pub refusals: Vec<ClientRefusal>,
+    /// The work that the server has not done yet.
+    pub load: ServerLoad,
+}
+
+/// The work that a server has not done yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ServerLoad {
+    /// The agents that wait at the server for a session or a view.
+    pub waiting_agents: usize,
+    /// The highest raft commit index that the server knows.
+    pub commit_index: u64,
+    /// The last log entry that the server has applied. `None` from an older server.
+    pub applied_index: Option<u64>,
 }
 
 /// What the federation servers know about a cluster's agent outside the replicated state, such as when it was last seen.

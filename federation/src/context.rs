@@ -153,6 +153,7 @@ pub(crate) fn scrape(serving: &ServerContext) -> String {
     let pki = &serving.pki;
     let root = pki.bundle.roots().first().and_then(Validity::of).map_or(Millis(0), |root| root.not_after);
     serving.metrics.certificates(pki.identity.current().not_after, pki.issuer.not_after(), root);
+    serving.metrics.set_admission(serving.admission.waiting_agents(), serving.admission.rejections());
     let raft = serving.replica.status().borrow().clone();
     let suspected = serving.leasing.suspected().is_some();
     serving.metrics.scrape(&raft, &serving.replica.state().1.state, serving.publisher.counts(), suspected)

@@ -118,6 +118,8 @@ pub struct ServerMetrics {
     write_seconds: Histogram,
     leases: Family<LeaseLabel, Gauge>,
     watchers: Gauge,
+    waiting_agents: Gauge,
+    admission_rejections: Counter,
     recomputed: Counter,
     view_messages: Family<ViewMessageLabel, Counter>,
     view_bytes: Family<ViewMessageLabel, Counter>,
@@ -149,6 +151,8 @@ impl ServerMetrics {
             write_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 15)),
             leases: Family::default(),
             watchers: Gauge::default(),
+            waiting_agents: Gauge::default(),
+            admission_rejections: Counter::default(),
             recomputed: Counter::default(),
             view_messages: Family::default(),
             view_bytes: Family::default(),
@@ -183,6 +187,10 @@ impl ServerMetrics {
         r.register_with_unit("write_duration", help, Unit::Seconds, self.write_seconds.clone());
         r.register("leases", "Clusters, by lease state", self.leases.clone());
         r.register("watchers", "Open view watch streams", self.watchers.clone());
+        let help = "Agents that have waited at this server for more than a second, or were just rejected";
+        r.register("waiting_agents", help, self.waiting_agents.clone());
+        let help = "Sessions of agents that this server rejected because it was overloaded";
+        r.register("admission_rejections", help, self.admission_rejections.clone());
         let help = "View items recomputed after a change, counted once per affected cluster";
         r.register("view_items_recomputed", help, self.recomputed.clone());
         r.register("view_messages", "Messages sent on view watch streams", self.view_messages.clone());
@@ -235,6 +243,12 @@ impl ServerMetrics {
         self.root_not_after.set(seconds(root));
         self.leaf_not_after.set(seconds(leaf));
         self.issuer_not_after.set(seconds(issuer));
+    }
+
+    /// Copies the counts of admission control, which only increases `rejections`.
+    pub fn set_admission(&self, waiting_agents: usize, rejections: u64) {
+        self.waiting_agents.set(i64::try_from(waiting_agents).unwrap_or(i64::MAX));
+        self.admission_rejections.inner().store(rejections, Ordering::Relaxed);
     }
 
     /// Updates the gauges from a federation-wide health check.
@@ -322,6 +336,7 @@ mod tests {
         let metrics = ServerMetrics::new();
         metrics.proposal(WriteOutcome::Applied, Duration::from_millis(3));
         metrics.error(RpcKind::Join);
+        metrics.set_admission(3, 4);
         let stream = metrics.stream(RpcKind::Watch);
         metrics.view_sent(ViewMessage::Delta, 120);
         let counts = PublisherCounts { watchers: 2, recomputed: 5 };
@@ -332,6 +347,8 @@ mod tests {
             "sealane_federation_call_errors_total{call=\"Join\"} 1",
             "sealane_federation_streams{call=\"Watch\"} 1",
             "sealane_federation_watchers 2",
+            "sealane_federation_waiting_agents 3",
+            "sealane_federation_admission_rejections_total 4",
             "sealane_federation_view_items_recomputed_total 5",
             "sealane_federation_view_messages_total{message=\"Delta\"} 1",
             "sealane_federation_view_bytes_total{message=\"Delta\"} 120",

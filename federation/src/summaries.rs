@@ -22,6 +22,7 @@ pub(crate) use agent_connection::AgentConnection;
 pub use agent_queries::AgentQueryError;
 pub(crate) use replica_queries::ReplicaAnswers;
 
+use crate::admission::AdmissionControl;
 use crate::identity::pki::ServerPki;
 use crate::lease::LeaseManager;
 use crate::replication::peers::PeerChannels;
@@ -99,6 +100,8 @@ pub struct SummaryServiceParts {
     pub peers: Arc<PeerChannels>,
     /// The lease manager, which tracks the last contact with each cluster.
     pub leasing: LeaseManager,
+    /// Counts the agents that wait at this server.
+    pub admission: AdmissionControl,
     /// This server's certificates.
     pub pki: Arc<ServerPki>,
     /// The storage directory, for disk usage.

@@ -73,6 +73,17 @@ groups:
           description: >-
             Others may refuse its certificates, or it theirs. Check how the machine keeps its time.
           runbook_url: docs/troubleshoot/problems.md#server-clock-wrong
+      - alert: SealaneServersOverloaded
+        expr: >-
+          max(sealane_federation_problems{code="servers-overloaded"}) > 0
+        for: 5m
+        labels: {severity: warning, code: servers-overloaded}
+        annotations:
+          summary: >-
+            The federation servers are overloaded or still catching up
+          description: >-
+            Clusters send and receive updates late. If the numbers in `sealane status` do not fall, give the servers more CPU.
+          runbook_url: docs/troubleshoot/problems.md#servers-overloaded
       - alert: SealanePagesUnavailable
         expr: >-
           max(sealane_federation_problems{code="pages-unavailable"}) > 0

@@ -215,6 +215,10 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         _ => format!("{all} {standing}"),
     };
     let clusters: Vec<String> = status.clusters.iter().map(count).collect();
+    let agents = match status.waiting_agents {
+        0 => String::new(),
+        waiting => format!("agents      {waiting} waiting for the servers\n"),
+    };
     let rows = servers.iter().map(|s| {
         [
             s.id.to_string(),
@@ -226,7 +230,7 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         ]
     });
     let mut text = format!(
-        "{problems}federation  {} ({})\nrevision    {}\nclusters    {}\nservices    {}\n\n{}",
+        "{problems}federation  {} ({})\nrevision    {}\nclusters    {}\n{agents}services    {}\n\n{}",
         status.federation,
         status.trust_domain,
         freshness(&status.freshness),
@@ -285,6 +289,14 @@ mod tests {
             servers: Vec::new(),
             found: Some(ProblemReport { problems, unanswered: Vec::new() }),
         }
+    }
+
+    #[test]
+    fn waiting_agents_have_a_line() {
+        let mut overview = overview(None);
+        assert!(!text(&overview).contains("waiting"));
+        overview.status.waiting_agents = 3;
+        assert!(text(&overview).contains("\nagents      3 waiting for the servers\nservices "));
     }
 
     #[test]

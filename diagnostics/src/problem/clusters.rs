@@ -20,9 +20,12 @@ const VIEW_LAG_GRACE_PERIOD_MS: u64 = 10_000;
 
 pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Vec<Problem> {
     let mut problems: Vec<Problem> = most_silent(context, calls).into_iter().collect();
+    // `servers-overloaded` explains a late first session and a late view. It does not explain an expired lease, because a
+    // waiting agent keeps its lease.
+    let report_delays = context.overload.waiting_agents == 0;
     for cluster in context.facts.state.clusters.values() {
         match (cluster.lease, context.verdict(cluster.id)) {
-            (Lease::Never, _) => problems.extend(never_connected(context, cluster)),
+            (Lease::Never, _) if report_delays => problems.extend(never_connected(context, cluster)),
             (Lease::Lapsed { .. }, Some(verdict)) if verdict.standing == Standing::Withdrawn => {
                 problems.push(gone(context, calls, cluster, verdict));
             }
@@ -30,8 +33,10 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
             _ => {}
         }
     }
-    for (cluster, observation) in context.observations() {
-        problems.extend(view_outdated(context, cluster, observation));
+    if report_delays {
+        for (cluster, observation) in context.observations() {
+            problems.extend(view_outdated(context, cluster, observation));
+        }
     }
     problems
 }
@@ -77,6 +82,12 @@ pub(super) fn failover_text(
 fn most_silent<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Option<Problem> {
     let since = context.facts.self_suspicion_since?;
     let state = context.facts.state;
+    // The servers have not lost contact with agents that wait for them.
+    let waiting = context.overload.waiting_agents;
+    let unexplained = context.silent.len().saturating_sub(waiting);
+    if waiting > 0 && unexplained <= state.clusters.len() / 2 && context.cut_off.is_empty() {
+        return None;
+    }
     let names =
         |ids: &BTreeSet<ClusterId>| list(ids.iter().filter_map(|id| Some(&state.clusters.get(id)?.name)));
     let (mut impact, mut only) = (FailureImpact::default(), Vec::new());

@@ -1,6 +1,7 @@
 //! Context shared by all problem checks: which clusters are usable, and which services only one cluster serves.
 
 use super::formatting::{list, quote_untrusted};
+use super::overload::ServerOverload;
 use super::{ClusterObservation, DiagnosisInput, TrafficHistory};
 use sealane_core::compute::ViewComputation;
 use sealane_core::compute::liveness::{self, Liveness};
@@ -31,6 +32,7 @@ pub(super) struct DiagnosisContext<'a> {
     pub(super) silent: BTreeSet<ClusterId>,
     /// The clusters with silent agents that other clusters probe and none can reach.
     pub(super) cut_off: BTreeSet<ClusterId>,
+    pub(super) overload: ServerOverload,
 }
 
 impl<'a> DiagnosisContext<'a> {
@@ -41,9 +43,9 @@ impl<'a> DiagnosisContext<'a> {
         let unheard =
             |c: &Cluster| facts.self_suspicion_since.is_some() && is_unheard(c, facts.clusters.get(&c.id));
         let silent: BTreeSet<ClusterId> = clusters().filter(|c| unheard(c)).map(|c| c.id).collect();
+        let heard: Vec<_> = clusters().filter(|c| is_live(c) && !silent.contains(&c.id)).collect();
         let any_lane_is = |id: &ClusterId, verdict: LaneVerdict| {
-            let last_seen = clusters().filter(|c| is_live(c) && !silent.contains(&c.id));
-            last_seen.filter_map(|c| c.lanes.get(id)).any(|lane| lane.verdict == verdict)
+            heard.iter().filter_map(|c| c.lanes.get(id)).any(|lane| lane.verdict == verdict)
         };
         let is_cut =
             |id: &&ClusterId| any_lane_is(id, LaneVerdict::Down) && !any_lane_is(id, LaneVerdict::Up);
@@ -55,6 +57,7 @@ impl<'a> DiagnosisContext<'a> {
             lapsed,
             silent,
             cut_off,
+            overload: ServerOverload::of(facts),
         }
     }
 

@@ -48,6 +48,7 @@ pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         problems.extend(health.ui_error.as_ref().map(|why| ui_unavailable(facts, id, why)));
     }
     problems.extend(common_clock(context));
+    problems.extend(context.overload.problem(facts.state));
     problems
 }
 

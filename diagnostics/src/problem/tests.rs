@@ -7,6 +7,7 @@ mod clusters;
 mod config;
 mod egress;
 mod networks;
+mod overload;
 mod refusals;
 mod requests;
 mod root_causes;

@@ -228,11 +228,13 @@ async fn assemble(
     let writer = CommandWriter::new(replica.clone(), peers.clone(), metrics.clone());
     let parts = LeaseManagerParts { replica: replica.clone(), writer: writer.clone(), peers: peers.clone() };
     let leasing = LeaseManager::new(parts);
+    let admission = AdmissionControl::default();
     let summaries = SummaryService::new(SummaryServiceParts {
         replica: replica.clone(),
         writer: writer.clone(),
         peers: peers.clone(),
         leasing: leasing.clone(),
+        admission: admission.clone(),
         pki: pki.clone(),
         storage: directory.storage(),
     });
@@ -254,7 +256,7 @@ async fn assemble(
         metrics,
         reads: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_READS)),
         backups: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_BACKUPS)),
-        admission: AdmissionControl::default(),
+        admission,
         changes: Arc::new(Semaphore::new(1)),
         started_at: (clock::now(), Instant::now()),
         drain: CancellationToken::new(),

@@ -14,7 +14,7 @@ use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
 use sealane_core::state::{Lease, State};
 use sealane_diagnostics::problem;
-use sealane_diagnostics::problem::is_unheard;
+use sealane_diagnostics::problem::{Code, is_unheard};
 use sealane_federation_consensus::status::{RaftRole, RaftStatus};
 use sealane_proto::service_errors;
 use sealane_trust::clock;
@@ -32,7 +32,10 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
     let suspected = reading.serving.leasing.suspected().is_some();
     let standings = standings(&reading.state);
     let (found, collected) = problems_with_input(&reading.serving, who.certificate()).await;
-    let warnings = warnings(&reading, suspected, &standings, &collected);
+    // Do not advise to expire the leases of agents that only wait.
+    let has = |code| found.iter().any(|problem| problem.code == code);
+    let lost_contact = suspected && (has(Code::MostClustersSilent) || !has(Code::ServersOverloaded));
+    let warnings = warnings(&reading, lost_contact, &standings, &collected);
     let silent =
         reading.state.clusters.values().filter(|c| suspected && is_unheard(c, collected.clusters.get(&c.id)));
     ApiJson(api::Status {
@@ -47,6 +50,7 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
         commit: reading.raft.commit,
         suspected_self: suspected,
         silent_clusters: count(silent.count()),
+        waiting_agents: count(problem::waiting_agents(&reading.state, &collected.servers)),
         servers: count(members(&reading.raft, &reading.state).len()),
         clusters: standings
             .into_iter()
@@ -147,7 +151,7 @@ fn standings(state: &State) -> BTreeMap<&'static str, Vec<String>> {
 
 fn warnings(
     reading: &ReadContext,
-    suspected: bool,
+    lost_contact: bool,
     standings: &BTreeMap<&'static str, Vec<String>>,
     collected: &CollectedObservations,
 ) -> Vec<String> {
@@ -161,7 +165,7 @@ fn warnings(
     } else if raft.leader.is_none() {
         all.push(no_leader(clock_offset(&reading.serving, collected)));
     }
-    if suspected {
+    if lost_contact {
         all.push(
             "most clusters stopped sending heartbeats at once, so the cause may be the servers or their network. Lease \
              expiry is suspended. If the clusters really are down, run `sealane cluster expire-leases`"

@@ -240,6 +240,7 @@ impl SummaryService {
             disk,
             self.0.lock_ui_error().clone(),
             self.recent_refusals(),
+            self.0.parts.admission.waiting_agents(),
         )
     }
 

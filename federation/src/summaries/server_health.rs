@@ -3,7 +3,7 @@
 use super::refusals;
 use crate::identity::pki::ServerPki;
 use sealane_core::time::Millis;
-use sealane_diagnostics::problem::{ClientRefusal, ServerHealthReport};
+use sealane_diagnostics::problem::{ClientRefusal, ServerHealthReport, ServerLoad};
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;
 use sealane_trust::clock;
@@ -30,6 +30,7 @@ pub(super) fn local_health(
     disk: DiskSpace,
     ui_error: Option<String>,
     refusals: Vec<ClientRefusal>,
+    waiting_agents: usize,
 ) -> ServerHealthReport {
     ServerHealthReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -44,6 +45,7 @@ pub(super) fn local_health(
         ui_error,
         rotating_since: pki.lineage.rotating_since(),
         refusals,
+        load: ServerLoad { waiting_agents, commit_index: raft.commit, applied_index: Some(raft.applied) },
     }
 }
 
@@ -61,6 +63,9 @@ pub(super) fn to_wire(health: ServerHealthReport) -> pb::ServerHealth {
         pages_closed: health.ui_error.unwrap_or_default(),
         rotating_since_ms: health.rotating_since.map(|since| since.0),
         refusals: health.refusals.into_iter().map(refusals::to_wire).collect(),
+        waiting_agents: u32::try_from(health.load.waiting_agents).unwrap_or(u32::MAX),
+        commit_index: health.load.commit_index,
+        applied_index: health.load.applied_index,
     }
 }
 
@@ -78,6 +83,11 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> ServerHealthReport {
         ui_error: Some(health.pages_closed).filter(|why| !why.is_empty()),
         rotating_since: health.rotating_since_ms.map(Millis),
         refusals: health.refusals.into_iter().filter_map(refusals::from_wire).collect(),
+        load: ServerLoad {
+            waiting_agents: health.waiting_agents as usize,
+            commit_index: health.commit_index,
+            applied_index: health.applied_index,
+        },
     }
 }
 
@@ -165,6 +175,7 @@ mod tests {
             ui_error: Some("no key".to_owned()),
             rotating_since: Some(Millis(6)),
             refusals: Vec::new(),
+            load: ServerLoad { waiting_agents: 7, commit_index: 9, applied_index: Some(8) },
         };
         assert_eq!(from_wire(to_wire(health.clone())), health);
         let well = ServerHealthReport { disk_full: None, ui_error: None, ..health };

@@ -42,6 +42,27 @@ fn logs(number: u64) -> Ask {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_agent_that_waits_at_one_server_is_counted_by_all() {
+    let bench = three().await;
+    let east = bench.member(1, "east").await.id;
+    let admission = bench.servers[&2].serving.admission.clone();
+    let waiting =
+        tokio::spawn(async move { admission.count_waiting(east, std::future::pending::<()>()).await });
+    for server in [1, 2, 3] {
+        eventually("the waiting agent is counted", || async {
+            let (_, body) = bench.get(server, "/api/v1/status").await;
+            let status: sealane_api::Status = serde_json::from_slice(&body).unwrap();
+            (status.waiting_agents == 1).then_some(())
+        })
+        .await;
+    }
+    let metrics = crate::context::scrape(&bench.servers[&2].serving);
+    assert!(metrics.contains("\nsealane_federation_waiting_agents 1\n"), "{metrics}");
+    waiting.abort();
+    bench.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn summary_sent_to_one_server_is_served_by_all() {
     let bench = three().await;
     let follower = bench.follower().await;
