@@ -25,10 +25,15 @@ use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{MissedTickBehavior, sleep};
 
 /// How often a server checks for problems without a request, to update its metrics and to record when each problem began.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a diagnosis is at least this many times as long as the diagnosis, so that a server with little CPU spends it on
+/// its agents.
+const DIAGNOSIS_PAUSE_FACTOR: u32 = 10;
+/// Bounds that pause, because the loop also samples the request history every 15 s.
+const MAX_DIAGNOSIS_PAUSE: Duration = Duration::from_secs(10);
 /// The largest offset from the other servers' clocks at which a clock counts as synchronized, including network delay.
 pub(super) const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
@@ -144,14 +149,16 @@ fn now(serving: &ServerContext, off: Option<i64>) -> Millis {
     serving.writer.clock().agreed_now().unwrap_or_else(own)
 }
 
-/// Runs the diagnosis every five seconds, for the metrics, the history and the problems' start times.
+/// Runs the diagnosis every five seconds, or less often if it is slow, for the metrics, the history and the problems' start times.
 pub(crate) async fn diagnosis_loop(serving: ServerContext) {
     let mut ticks = tokio::time::interval(DIAGNOSIS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut server_health = ServerHealthTracker::default();
     loop {
         ticks.tick().await;
-        let (problems, collected) = problems_with_input(&serving, None).await;
+        let collected = serving.summaries.collect().await;
+        let started = Instant::now();
+        let problems = shared_problems(&serving, &collected).await;
         // Record unresponsive servers as lost in the history only once the servers have agreed on the time. A server that
         // has never seen a leader has no agreed time, and cannot tell whether it is the one that is cut off.
         if serving.writer.clock().is_agreed() {
@@ -167,6 +174,9 @@ pub(crate) async fn diagnosis_loop(serving: ServerContext) {
             Ok(sample) => serving.metrics.set_federation_health(sample),
             Err(error) => tracing::error!(%error, "cannot count the federation's problems"),
         }
+        let took = started.elapsed();
+        tracing::debug!(took_ms = clock::millis(took), "diagnosed the federation");
+        sleep((took * DIAGNOSIS_PAUSE_FACTOR).min(MAX_DIAGNOSIS_PAUSE)).await;
     }
 }
 
