@@ -57,7 +57,10 @@ fn replica_stops_instead_of_diverging() {
         state.apply(1, &plain(1, remove())),
         Err(FatalApplyError::OutOfOrder { index: 1, applied: 1 })
     );
-    assert_eq!(state.apply(2, &plain(9, remove())), Err(FatalApplyError::TooNew { index: 2, needs: 9 }));
+    assert_eq!(
+        state.apply(2, &plain(newer, remove())),
+        Err(FatalApplyError::TooNew { index: 2, needs: newer })
+    );
     state.meta.cluster_version = 1;
     assert_eq!(state, founded);
 }
