@@ -171,7 +171,7 @@ impl RejectionReason {
             RejectionReason::NotReady => "the endpoint is not ready",
             RejectionReason::Draining => "its pod is terminating, and ready endpoints are left",
             RejectionReason::ClusterWithdrawn => {
-                "its cluster is withdrawn: the lease expired, and more witnesses report the cluster as \
+                "its cluster is withdrawn: the lease expired, and more importers report the cluster as \
                  down than as up"
             }
             RejectionReason::NoPort => "it has none of the import's ports",
