@@ -2,10 +2,12 @@
 //!
 //! The agents are simulated in this process, and speak the real protocol. Endpoints keep changing through all phases.
 
+mod affinity;
 mod agent;
 mod exporter;
 mod importer;
 mod run;
+mod stream;
 mod topology;
 mod tracker;
 
@@ -16,7 +18,29 @@ use run::FleetRun;
 use sealane_demo::harness::LocalLab;
 use topology::Topology;
 
+const EXAMPLES: &str = "Examples:
+  bench fleet --clusters 50
+      All phases, with one million endpoints.
+  bench fleet --clusters 500 --rate 50 --restarts plain,one-core,released --leader-kill-rate 1000 --recovery-only
+      Every recovery figure, with ten million endpoints.
+  taskset -c 0 bench fleet --clusters 500 --services 250 --imports 60 --rate 20 --seconds 5
+      A quarter of the endpoints, on one core from the start.
+
+Progress and each figure are printed to standard error during the run.";
+
+/// The conditions under which all servers restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum RestartVariant {
+    /// The agents resume their sessions.
+    Plain,
+    /// The agents behave like older releases: they compare digests, and wait at most five seconds for a session.
+    Released,
+    /// Like `plain`, but the servers and the agents share one CPU from when the servers are ready.
+    OneCore,
+}
+
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct FleetArgs {
     /// The numbers of clusters to measure. 500 need about 12 GiB of memory and 15 GiB in the temporary directory.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
@@ -39,6 +63,15 @@ pub(crate) struct FleetArgs {
     /// How long to measure the steady state, in seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=500))]
     seconds: u64,
+    /// Restart all servers once for each of these variants, in this order.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "plain")]
+    restarts: Vec<RestartVariant>,
+    /// At the end, kill the leader once more, at this many endpoint changes a second.
+    #[arg(long, value_name = "RATE", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    leader_kill_rate: Option<u32>,
+    /// Skip the reads, the backup and the empty server.
+    #[arg(long)]
+    recovery_only: bool,
 }
 
 pub(crate) async fn run(args: FleetArgs) -> Result<BenchReport> {

@@ -152,8 +152,16 @@ impl SimulatedMember {
     /// # Errors
     /// Fails if the address is malformed.
     pub(crate) fn channel(&self, server: &str) -> Result<Channel> {
+        self.channel_to_any(&[server.to_owned()])
+    }
+
+    /// Opens a gRPC channel to the first of these servers that answers.
+    ///
+    /// # Errors
+    /// Fails if an address is malformed.
+    pub(crate) fn channel_to_any(&self, servers: &[String]) -> Result<Channel> {
         let policy = Arc::new(TrustDomainPolicy::servers(self.servers.clone()));
         let tls = client_config(Some(&self.identity), policy, &[ALPN_H2]);
-        Ok(channel(&[server.to_owned()], tls, &DialOptions::default())?)
+        Ok(channel(servers, tls, &DialOptions::default())?)
     }
 }

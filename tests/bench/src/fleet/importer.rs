@@ -1,7 +1,9 @@
 //! A simulated agent's view stream. It resumes like a real agent, and keeps only each item's digest.
 
 use super::agent::FleetContext;
-use super::exporter::stream_ended;
+use super::stream::{
+    MAX_MESSAGE_BYTES, OUTGOING_QUEUE_CAPACITY, STREAM_OPEN_TIMEOUT, open_timed_out, stream_ended,
+};
 use super::topology::version_in;
 use crate::agents::member::SimulatedMember;
 use crate::agents::view_watch::acknowledge;
@@ -21,6 +23,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Instant;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
@@ -47,10 +50,11 @@ impl<'a> ViewImporter<'a> {
 
     /// Watches the view. If the stream breaks, the error is a [`tonic::Status`].
     pub(super) async fn run(&mut self, channel: Channel) -> Result<Infallible> {
-        let (requests, outgoing) = mpsc::channel(4);
+        let (requests, outgoing) = mpsc::channel(OUTGOING_QUEUE_CAPACITY);
         requests.send(self.subscribe()).await?;
-        let mut replies =
-            DiscoveryClient::new(channel).watch(ReceiverStream::new(outgoing)).await?.into_inner();
+        let mut client = DiscoveryClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let response = timeout(STREAM_OPEN_TIMEOUT, client.watch(ReceiverStream::new(outgoing))).await;
+        let mut replies = response.map_err(|_| open_timed_out())??.into_inner();
         let mut scope = Vec::new();
         loop {
             let reached = match replies.message().await?.ok_or_else(stream_ended)?.kind {
@@ -102,12 +106,12 @@ impl<'a> ViewImporter<'a> {
                     ViewKey::Export(field::required(export.service, "service")?)
                 }
                 view_item::Kind::Peer(peer) => {
-                    let phase = &mut self.fleet.tracker().phase;
-                    match peer.standing() {
-                        types::Standing::Suspect => phase.suspect.insert(peer.name.clone()),
-                        types::Standing::Withdrawn => phase.withdrawn.insert(peer.name.clone()),
-                        _ => false,
-                    };
+                    self.fleet.tracker().saw_standing(
+                        self.number,
+                        &peer.name,
+                        peer.standing(),
+                        Instant::now(),
+                    );
                     ViewKey::Peer(peer.name.parse()?)
                 }
             };
@@ -124,7 +128,7 @@ impl<'a> ViewImporter<'a> {
         });
         if let Some(version) = version {
             let before = self.versions.insert(service.clone(), version).unwrap_or(0);
-            self.fleet.tracker().arrived(&service, (before, version), Instant::now());
+            self.fleet.tracker().arrived(self.number, &service, before..version, Instant::now());
         }
         Ok(service)
     }

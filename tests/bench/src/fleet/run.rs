@@ -1,8 +1,10 @@
 //! One run of the fleet benchmark at one size: the servers, the agents, and the phases.
 
+mod restart;
+
 use super::FleetArgs;
-use super::agent::{self, DueChange, FleetContext};
-use super::topology::{Topology, cluster_name};
+use super::agent::{self, AgentVersion, DueChange, FleetContext, FleetSettings};
+use super::topology::{EndpointTemplates, Topology, cluster_name};
 use super::tracker::PhaseSamples;
 use crate::agents::cost;
 use crate::agents::member::Registrar;
@@ -12,9 +14,9 @@ use sealane_demo::harness::{LocalFederation, LocalLab, inspect, wait};
 use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const SERVERS: usize = 3;
 /// The number of agents that send their first catalog at the same time.
@@ -23,6 +25,9 @@ const LOAD_CONCURRENCY: usize = 4;
 const CHANGE_QUEUE_CAPACITY: usize = 4_096;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(600);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the fleet runs at another rate before its leader is killed.
+const WARM_UP_DURATION: Duration = Duration::from_secs(5);
 const READ_PATHS: [&str; 8] = [
     "/api/v1/clusters",
     "/api/v1/services?limit=100",
@@ -41,6 +46,7 @@ pub(super) struct FleetRun {
     federation: LocalFederation,
     fleet: Arc<FleetContext>,
     tasks: JoinSet<Result<()>>,
+    phase_name: watch::Sender<String>,
     /// Each figure's name and value.
     pub(super) figures: Vec<(String, String)>,
 }
@@ -52,17 +58,49 @@ impl FleetRun {
         let fleet = Arc::new(FleetContext {
             topology,
             servers: registrar.servers.clone(),
+            endpoints: EndpointTemplates::new(topology.endpoints)?,
+            settings: watch::Sender::new(FleetSettings {
+                version: AgentVersion::Current,
+                rate: args.rate,
+                stopped: None,
+            }),
             tracker: Default::default(),
         });
-        let mut run = FleetRun { lab, federation, fleet, tasks: JoinSet::new(), figures: Vec::new() };
-        let queues = run.load(&registrar).await?;
-        run.tasks.spawn(generate_changes(topology, args.rate, queues));
-        let resident = run.steady(Duration::from_secs(args.seconds)).await?;
-        run.reads().await?;
-        run.kill_leader().await?;
-        run.restart_all(resident).await?;
-        run.add_server().await?;
+        let (phase_name, phase_names) = watch::channel(String::new());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(print_progress(fleet.clone(), phase_names));
+        let mut run = FleetRun { lab, federation, fleet, tasks, phase_name, figures: Vec::new() };
+        let result = run.run_phases(&registrar, args).await;
+        result.with_context(|| format!("{}: {}", *run.phase_name.borrow(), run.fleet.progress()))?;
         Ok(run)
+    }
+
+    async fn run_phases(&mut self, registrar: &Registrar, args: &FleetArgs) -> Result<()> {
+        let queues = self.load(registrar).await?;
+        self.tasks.spawn(agent::generate_changes(self.fleet.clone(), queues));
+        let resident = self.steady(Duration::from_secs(args.seconds)).await?;
+        if !args.recovery_only {
+            self.reads().await?;
+        }
+        let killed = self.kill_leader("leader killed").await?;
+        self.restart_one(killed).await?;
+        for variant in &args.restarts {
+            self.restart_all(*variant, resident).await?;
+        }
+        if !args.recovery_only {
+            self.add_server().await?;
+        }
+        if let Some(rate) = args.leader_kill_rate {
+            self.remove_added_server().await?;
+            self.warm_up(rate).await?;
+            self.kill_leader(&format!("leader killed at {rate} changes a second")).await?;
+        }
+        Ok(())
+    }
+
+    fn begin(&self, phase: &str) {
+        eprintln!("--- {phase}");
+        self.phase_name.send_replace(phase.to_owned());
     }
 
     fn record(&mut self, name: &str, value: String) {
@@ -79,8 +117,14 @@ impl FleetRun {
         std::mem::take(&mut self.fleet.tracker().phase)
     }
 
-    fn record_disruption(&mut self, during: &str) -> PhaseSamples {
-        let phase = self.take_phase();
+    /// Ends a phase, and records how it disrupted the agents.
+    fn end_phase(&mut self) -> PhaseSamples {
+        let (name, phase) = (self.phase_name.borrow().clone(), self.take_phase());
+        self.record_disruption(&name, &phase);
+        phase
+    }
+
+    fn record_disruption(&mut self, during: &str, phase: &PhaseSamples) {
         let writes = phase.write_latency();
         self.record(
             &format!("{during}: write p99; maximum (ms)"),
@@ -88,7 +132,6 @@ impl FleetRun {
         );
         let counts = format!("{}; {}; {}", phase.reconnects, phase.suspect.len(), phase.withdrawn.len());
         self.record(&format!("{during}: reconnects; suspect; withdrawn"), counts);
-        phase
     }
 
     /// Polls until `is_done` holds. Fails if an agent does.
@@ -116,7 +159,7 @@ impl FleetRun {
     /// Waits until all agents are connected, and then until the changes up to that time have arrived.
     async fn wait_current(&mut self) -> Result<()> {
         for _ in 0..2 {
-            let (now, agents) = (Instant::now(), self.fleet.topology.clusters);
+            let (now, agents) = (Instant::now(), self.fleet.running_agents());
             self.wait("all agents are current", async |run| run.fleet.tracker().is_current(agents, now))
                 .await?;
         }
@@ -125,6 +168,7 @@ impl FleetRun {
 
     /// Enrolls all clusters, and starts their agents. Returns each agent's queue of changes.
     async fn load(&mut self, registrar: &Registrar) -> Result<Vec<mpsc::Sender<DueChange>>> {
+        self.begin("the clusters join and send their catalogs");
         let mut members = Vec::new();
         for number in 0..self.fleet.topology.clusters {
             members.push(registrar.enrol(&cluster_name(number)).await?);
@@ -145,13 +189,14 @@ impl FleetRun {
 
     /// Measures propagation and cost. Returns the largest server's resident memory.
     async fn steady(&mut self, duration: Duration) -> Result<u64> {
+        self.begin("steady");
         self.take_phase();
         let (start, cpu, own_cpu) =
             (Instant::now(), cost::cpu(&self.federation)?, usage::cpu(std::process::id())?);
         self.wait("the time is over", async |_| start.elapsed() >= duration).await?;
         self.wait_current().await?;
         let (cpu, own_cpu) = (cost::cpu(&self.federation)? - cpu, usage::cpu(std::process::id())? - own_cpu);
-        let phase = self.record_disruption("steady");
+        let phase = self.end_phase();
         let (changes, propagation) = (phase.writes.len() as f64, &phase.propagation);
         self.record(
             "acknowledged changes a second",
@@ -174,6 +219,7 @@ impl FleetRun {
     }
 
     async fn reads(&mut self) -> Result<()> {
+        self.begin("reads");
         let start = Instant::now();
         self.federation.sealane(&["status"]).await?;
         self.record_seconds("`sealane status`", start.elapsed());
@@ -203,11 +249,22 @@ impl FleetRun {
         );
         std::fs::remove_file(file)?;
         self.wait_current().await?;
-        self.record_disruption("during these reads");
+        self.record_disruption("during these reads", &self.take_phase());
         Ok(())
     }
 
-    async fn kill_leader(&mut self) -> Result<()> {
+    async fn warm_up(&mut self, rate: u32) -> Result<()> {
+        self.begin(&format!("warm-up at {rate} changes a second"));
+        self.fleet.settings.send_modify(|settings| settings.rate = rate);
+        sleep(WARM_UP_DURATION).await;
+        self.wait_current().await?;
+        self.end_phase();
+        Ok(())
+    }
+
+    /// Returns the killed server's position.
+    async fn kill_leader(&mut self, name: &str) -> Result<usize> {
+        self.begin(name);
         let leader = self.leader().await?;
         // `kill` returns when the kernel has freed the server's memory. Until then, the server may still acknowledge writes.
         let killed = Instant::now();
@@ -224,15 +281,20 @@ impl FleetRun {
                 .min()
         };
         self.wait("writes resume", async |run| first_write(run).is_some()).await?;
-        self.record_seconds("leader killed: writes resume", first_write(self).unwrap_or(killed) - killed);
+        self.record_seconds(&format!("{name}: writes resume"), first_write(self).unwrap_or(killed) - killed);
         self.wait_current().await?;
-        self.record_seconds("leader killed: all agents are current", killed.elapsed());
-        self.record_disruption("leader killed");
+        self.record_seconds(&format!("{name}: all agents are current"), killed.elapsed());
+        self.end_phase();
+        Ok(leader)
+    }
+
+    async fn restart_one(&mut self, server: usize) -> Result<()> {
+        self.begin("one server restarts");
         let start = Instant::now();
-        self.federation.spawn(leader)?.ready_within(PHASE_TIMEOUT).await?;
-        self.wait_caught_up(leader).await?;
+        self.federation.spawn(server)?.ready_within(PHASE_TIMEOUT).await?;
+        self.wait_caught_up(server).await?;
         self.record_seconds("one server restarts and catches up", start.elapsed());
-        self.record_disruption("one server restarts");
+        self.end_phase();
         Ok(())
     }
 
@@ -249,24 +311,8 @@ impl FleetRun {
         self.wait("a server has caught up", has_applied).await
     }
 
-    async fn restart_all(&mut self, resident: u64) -> Result<()> {
-        self.federation.kill_all();
-        let start = Instant::now();
-        for at in 0..SERVERS {
-            self.federation.spawn(at)?;
-        }
-        self.wait("the agents notice", async |run| run.fleet.tracker().synced_views.is_empty()).await?;
-        self.wait_current().await?;
-        self.record_seconds("all servers restart: all agents are current", start.elapsed());
-        let processes = self.federation.servers.iter().filter_map(|server| server.process.as_ref());
-        let peaks = processes.map(|process| usage::peak_memory(process.id())).collect::<Result<Vec<_>>>()?;
-        let ratio = peaks.into_iter().max().unwrap_or(0) as f64 / resident as f64;
-        self.record("all servers restart: peak memory", format!("x {ratio:.2}"));
-        self.record_disruption("all servers restart");
-        Ok(())
-    }
-
     async fn add_server(&mut self) -> Result<()> {
+        self.begin("an empty server catches up");
         let (at, start) = (self.federation.admit().await?, Instant::now());
         self.federation.spawn(at)?.ready_within(PHASE_TIMEOUT).await?;
         // The first wait ends with the snapshot, the second with the writes since then.
@@ -274,18 +320,32 @@ impl FleetRun {
             self.wait_caught_up(at).await?;
         }
         self.record_seconds("an empty server catches up", start.elapsed());
-        self.record_disruption("an empty server catches up");
+        self.end_phase();
+        Ok(())
+    }
+
+    /// Returns to three servers, so that both leader kills have the same quorum.
+    async fn remove_added_server(&mut self) -> Result<()> {
+        if self.federation.servers.len() > SERVERS {
+            self.begin("the added server is removed");
+            self.federation.wait_for_voters(SERVERS + 1).await?;
+            let id = self.federation.id_of(SERVERS).await?;
+            self.federation.sealane(&["server", "remove", &id.to_string()]).await?;
+            self.federation.servers.truncate(SERVERS);
+        }
         Ok(())
     }
 }
 
-/// Makes changes at a fixed rate, whatever the servers do. A change counts from the time at which it was due.
-async fn generate_changes(topology: Topology, rate: u32, queues: Vec<mpsc::Sender<DueChange>>) -> Result<()> {
-    let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
-    for change in 0.. {
-        let due = ticks.tick().await.into_std();
-        let (cluster, service) = topology.changed_service(change);
-        queues[cluster].try_send((service, due)).context("the servers cannot keep up: lower --rate")?;
+/// Prints a line at a fixed interval from the beginning of each phase.
+async fn print_progress(fleet: Arc<FleetContext>, mut phase_name: watch::Receiver<String>) -> Result<()> {
+    let mut start = Instant::now();
+    loop {
+        if let Ok(changed) = timeout(PROGRESS_INTERVAL, phase_name.changed()).await {
+            changed?;
+            start = Instant::now();
+        } else {
+            eprintln!("    after {} s: {}", start.elapsed().as_secs(), fleet.progress());
+        }
     }
-    Ok(())
 }

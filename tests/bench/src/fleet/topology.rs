@@ -10,6 +10,7 @@ use sealane_core::model::endpoint::{Endpoint, Locality};
 use sealane_core::model::routing::FederatedObject;
 use sealane_core::model::service::Export;
 use sealane_core::name::{ServiceKey, TrustDomain};
+use sealane_core::state::LaneVerdict;
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -20,6 +21,8 @@ const POPULAR_NAMESPACE: &str = "platform";
 const POPULAR_SERVICES: usize = SERVICES_PER_NAMESPACE;
 /// One change in this many is to a popular service.
 const CHANGES_PER_POPULAR_CHANGE: u64 = 1_000;
+/// One cluster in this many is reported as unreachable.
+const CLUSTERS_PER_UNREACHABLE_CLUSTER: usize = 10;
 const ZONES: [&str; 3] = ["eu-central-1a", "eu-central-1b", "eu-central-1c"];
 
 /// The size and shape of a fleet.
@@ -93,14 +96,30 @@ impl Topology {
         all.filter(|exporter| *exporter != cluster).collect()
     }
 
-    /// The number of clusters whose view has the service.
-    pub(super) fn importers(&self, service: ServiceNumber) -> usize {
+    /// The clusters whose view has the service.
+    pub(super) fn importers(&self, service: ServiceNumber) -> Vec<usize> {
         if self.is_popular(service) {
-            return self.clusters;
+            return (0..self.clusters).collect();
         }
-        let before = service.1 / SERVICES_PER_NAMESPACE * IMPORTERS_PER_NAMESPACE;
-        self.imported_namespaces().saturating_sub(before).min(IMPORTERS_PER_NAMESPACE)
-            + usize::from(self.own_imports)
+        let (exporter, number) = service;
+        let first_step = number / SERVICES_PER_NAMESPACE * IMPORTERS_PER_NAMESPACE;
+        let steps = (first_step..self.imported_namespaces()).take(IMPORTERS_PER_NAMESPACE);
+        let others = steps.map(|step| (exporter + self.clusters - 1 - step) % self.clusters);
+        others.chain(self.own_imports.then_some(exporter)).collect()
+    }
+
+    /// What all importers report about their lane to a cluster. If it is down, an expired lease withdraws the cluster.
+    /// Until then its endpoints stay in their views, with the lowest priority.
+    pub(super) fn lane_to(&self, exporter: usize) -> LaneVerdict {
+        match self.cluster_to_stop().abs_diff(exporter) % CLUSTERS_PER_UNREACHABLE_CLUSTER {
+            0 => LaneVerdict::Down,
+            _ => LaneVerdict::Up,
+        }
+    }
+
+    /// The cluster that dies when all servers restart.
+    pub(super) fn cluster_to_stop(&self) -> usize {
+        self.clusters - 1
     }
 
     pub(super) fn key(&self, service: ServiceNumber) -> Result<ServiceKey> {
@@ -146,18 +165,38 @@ impl Topology {
     }
 }
 
-/// An endpoint of a meshed pod. The address of a service's first endpoint tells the service's `version`.
-pub(super) fn endpoint(
-    domain: &TrustDomain,
-    service: &ServiceKey,
-    number: usize,
-    version: u16,
-) -> Result<Endpoint> {
+/// The endpoints that every service has, without their SPIFFE ID. Cloning them is cheaper than parsing their names again.
+#[derive(Debug)]
+pub(super) struct EndpointTemplates(Vec<Endpoint>);
+
+impl EndpointTemplates {
+    pub(super) fn new(count: usize) -> Result<Self> {
+        (0..count).map(endpoint_template).collect::<Result<_>>().map(EndpointTemplates)
+    }
+
+    /// The endpoints of a service's meshed pods. The address of the first tells the service's `version`.
+    pub(super) fn of(
+        &self,
+        domain: &TrustDomain,
+        service: &ServiceKey,
+        version: u16,
+    ) -> Result<impl Iterator<Item = Endpoint>> {
+        let spiffe_id = SpiffeId::workload(domain, &service.namespace, &service.name.as_str().parse()?);
+        let [high, low] = version.to_be_bytes();
+        Ok(self.0.iter().enumerate().map(move |(number, template)| Endpoint {
+            address: if number == 0 { Ipv4Addr::new(10, 0, high, low).into() } else { template.address },
+            spiffe_id: Some(spiffe_id.clone()),
+            ..template.clone()
+        }))
+    }
+}
+
+fn endpoint_template(number: usize) -> Result<Endpoint> {
     let letter = |place: u32| char::from(b'a' + (number / 26_usize.pow(place) % 26) as u8);
-    let [high, low] = if number == 0 { version } else { u16::try_from(number)? }.to_be_bytes();
+    let [high, low] = u16::try_from(number)?.to_be_bytes();
     Ok(Endpoint {
         id: format!("e-aaaaaaaaaa{}{}{}", letter(2), letter(1), letter(0)).parse()?,
-        address: Ipv4Addr::new(10, u8::from(number > 0), high, low).into(),
+        address: Ipv4Addr::new(10, 1, high, low).into(),
         ports: BTreeMap::from([(catalog::PORT.parse()?, 8080)]).into(),
         ready: true,
         draining: false,
@@ -165,7 +204,7 @@ pub(super) fn endpoint(
             region: Some("eu-central-1".parse()?),
             zone: Some(ZONES[number % ZONES.len()].parse()?),
         },
-        spiffe_id: Some(SpiffeId::workload(domain, &service.namespace, &service.name.as_str().parse()?)),
+        spiffe_id: None,
         inbound_port: Some(15_008),
         hostname: None,
         network: None,
@@ -186,15 +225,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn importer_counts_match_the_clusters_interests() {
+    fn importers_match_the_clusters_interests() {
         for own_imports in [false, true] {
             let topology = Topology { clusters: 21, services: 55, endpoints: 2, imports: 200, own_imports };
             assert!(topology.is_valid());
             let interests: Vec<_> = (0..21).map(|cluster| topology.interest(cluster)).collect();
             for service in (0..21).flat_map(|cluster| (0..55).map(move |number| (cluster, number))) {
                 let namespace = topology.key(service).unwrap().namespace.to_string();
-                let importers = interests.iter().filter(|interest| interest.contains(&namespace)).count();
-                assert_eq!(topology.importers(service), importers, "{service:?}");
+                let expected: Vec<usize> =
+                    (0..21).filter(|at: &usize| interests[*at].contains(&namespace)).collect();
+                let mut importers = topology.importers(service);
+                importers.sort_unstable();
+                assert_eq!(importers, expected, "{service:?}");
             }
         }
     }
