@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 pub(super) const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
@@ -35,8 +35,7 @@ fn response_timed_out() -> Status {
 
 /// Whether the agent asks to resume its session after this error.
 pub(super) fn is_transient(status: &Status) -> bool {
-    use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
-    matches!(status.code(), Aborted | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown)
+    !matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument | Code::OutOfRange)
 }
 
 pub(super) struct CatalogStream {
