@@ -207,13 +207,13 @@ pub enum GatewayController {
 pub struct OwnObject {
     /// Its `metadata.generation`.
     pub generation: u64,
-    /// The SHA-256 of its `spec` as it travels.
+    /// The SHA-256 of its `spec` in the form that importing clusters receive.
     pub digest: [u8; 32],
     /// Whether it has the content of the query's document.
     pub has_content: bool,
     /// Why it does not apply in full.
     pub obstacle: Option<Obstacle>,
-    /// The services with whose exports it travels.
+    /// The services whose exports include it.
     pub travels_with: Vec<String>,
 }
 
@@ -222,7 +222,7 @@ pub struct OwnObject {
 pub struct ReceivedObject {
     /// The import that carried it.
     pub service: String,
-    /// The SHA-256 of its `spec` as it travels.
+    /// The SHA-256 of its `spec` in the form that importing clusters receive.
     pub digest: [u8; 32],
     /// Why it does not apply.
     pub obstacle: Option<Obstacle>,
@@ -237,7 +237,7 @@ pub struct Obstacle {
     pub reason: String,
 }
 
-/// All objects that travel with one export.
+/// All federation-wide objects of one export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentObjects {
     /// The service, as `NAMESPACE/NAME`.
@@ -250,7 +250,7 @@ pub struct SentObjects {
     pub unready: BTreeMap<String, u32>,
 }
 
-/// One object that travels.
+/// One federation-wide object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentObject {
     /// The kind.

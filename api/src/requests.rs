@@ -302,7 +302,7 @@ pub struct AttachedObject {
     pub object: String,
     /// Its backends and weights, or the names of its settings.
     pub summary: String,
-    /// Whether it asks to travel to the importing clusters.
+    /// Whether it is marked as federation-wide, to apply in the importing clusters too.
     pub federated: bool,
 }
 
