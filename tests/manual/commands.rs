@@ -14,8 +14,8 @@ const HTTP_PROXY_PAGE: &str = "http-proxy.md";
 const KIND_LAB_EXEMPT_PAGES: [&str; 6] =
     ["backup.md", "certificates.md", "federation-root.md", "members.md", "node-mode.md", "sessions.md"];
 /// The pages whose commands `kubernetes::routes::guides` runs.
-const ROUTE_GUIDES: [&str; 6] =
-    ["canary.md", "rollouts.md", "ingress.md", "spill-over.md", "egress.md", "suggest.md"];
+const ROUTE_GUIDES: [&str; 7] =
+    ["canary.md", "rollouts.md", "ingress.md", "spill-over.md", "egress.md", "suggest.md", "tutorial.md"];
 
 /// Every page of the documentation.
 fn pages() -> Result<Vec<PathBuf>> {

@@ -10,6 +10,34 @@ pub struct ConsoleEntry {
     pub prints: Vec<String>,
 }
 
+impl ConsoleEntry {
+    /// Whether the output has the lines that the page shows, in any order. It may have more lines only if the page shows a line
+    /// `…`. Numbers may differ, and `…` in a word stands for any part of that word.
+    #[must_use]
+    pub fn matches_output(&self, output: &str) -> bool {
+        let mut remaining: Vec<&str> = output.lines().filter(|line| !line.trim().is_empty()).collect();
+        for shown in self.prints.iter().filter(|line| !["", "…"].contains(&line.trim())) {
+            let Some(at) = remaining.iter().position(|line| line_matches(shown, line)) else { return false };
+            remaining.remove(at);
+        }
+        remaining.is_empty() || self.prints.iter().any(|line| line.trim() == "…")
+    }
+}
+
+fn line_matches(shown: &str, printed: &str) -> bool {
+    let mut words = printed.split_whitespace();
+    shown.split_whitespace().all(|shown| words.next().is_some_and(|word| word_matches(shown, word)))
+        && words.next().is_none()
+}
+
+fn word_matches(shown: &str, printed: &str) -> bool {
+    let is_number = |word: &str| word.chars().find(char::is_ascii_alphanumeric).is_some_and(char::is_numeric);
+    match shown.split_once('…') {
+        Some((prefix, suffix)) => printed.starts_with(prefix) && printed.ends_with(suffix),
+        None => shown == printed || (is_number(shown) && is_number(printed)),
+    }
+}
+
 /// The entries of a page's `console` blocks.
 #[must_use]
 pub fn entries(page: &str) -> Vec<ConsoleEntry> {
@@ -115,6 +143,22 @@ impl ShellLexer {
     fn end_command(&mut self) {
         self.end_word();
         self.commands.push(Vec::new());
+    }
+}
+
+#[test]
+fn output_may_differ_only_in_numbers_and_omitted_text() {
+    for (shown, output, expected) in [
+        ("80 cart-… (3ms)", "  77  cart-x2x4k (1.2s)\n\n", true),
+        ("80 cart-…", "80 web-x2x4k", false),
+        ("403 Forbidden", "200 OK", false),
+        ("ready", "ready soon", false),
+        ("ready", "warning\nready", false),
+        ("…\nready", "warning\nready", true),
+        ("…\nready", "warning", false),
+    ] {
+        let entry = ConsoleEntry { text: String::new(), prints: shown.lines().map(str::to_owned).collect() };
+        assert_eq!(entry.matches_output(output), expected, "{shown:?} and {output:?}");
     }
 }
 

@@ -15,6 +15,8 @@ mod moving;
 mod page;
 #[path = "guides/roles.rs"]
 mod roles;
+#[path = "guides/tutorial.rs"]
+mod tutorial;
 #[path = "guides/workloads.rs"]
 mod workloads;
 

@@ -1,7 +1,7 @@
 //! Runs the commands of a guide in the test clusters.
 
 use anyhow::{Context, Result, ensure};
-use sealane_lab::repository::console;
+use sealane_lab::repository::console::{self, ConsoleEntry};
 use sealane_tests::binary;
 use sealane_tests::charts::root;
 use sealane_tests::clusters::Environment;
@@ -15,20 +15,24 @@ const GUIDE_COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// A guide's remaining commands, and a folder with its files.
 pub(super) struct GuidePage<'a> {
     environment: &'a Environment,
-    commands: VecDeque<String>,
+    commands: VecDeque<ConsoleEntry>,
     folder: TempDir,
 }
 
 impl<'a> GuidePage<'a> {
-    /// Reads a guide, and saves each YAML block whose first line is a comment with a file name.
+    /// Reads a page of `docs/guides`.
     pub(super) fn open(environment: &'a Environment, name: &str) -> Result<Self> {
-        let (text, folder) =
-            (std::fs::read_to_string(root().join("docs/guides").join(name))?, TempDir::new()?);
+        Self::parse(environment, &std::fs::read_to_string(root().join("docs/guides").join(name))?)
+    }
+
+    /// Finds a page's commands, and saves each YAML block whose first line is a comment with a file name.
+    pub(super) fn parse(environment: &'a Environment, text: &str) -> Result<Self> {
+        let folder = TempDir::new()?;
         for block in text.split("\n```yaml\n# ").skip(1).filter_map(|rest| rest.split("\n```").next()) {
             let (file, content) = block.split_once('\n').context("an empty block")?;
             std::fs::write(folder.path().join(file), content)?;
         }
-        let commands = console::entries(&text).into_iter().map(|entry| entry.text).collect();
+        let commands = console::entries(text).into();
         Ok(GuidePage { environment, commands, folder })
     }
 
@@ -41,7 +45,7 @@ impl<'a> GuidePage<'a> {
     /// Replaces a text in the guide's files and in its remaining commands, as a reader does.
     pub(super) fn replace(&mut self, from: &str, to: &str) -> Result<()> {
         for command in &mut self.commands {
-            *command = command.replace(from, to);
+            command.text = command.text.replace(from, to);
         }
         for file in std::fs::read_dir(&self.folder)? {
             let path = file?.path();
@@ -60,19 +64,29 @@ impl<'a> GuidePage<'a> {
     /// Runs the next commands, up to and including the first one that contains `text`.
     pub(super) async fn run_through(&mut self, text: &str) -> Result<()> {
         loop {
-            let command = self.commands.pop_front().with_context(|| format!("no command has {text:?}"))?;
-            // The servers run in `east`.
-            let script = format!(
-                r#"sealane() {{ "$SEALANE" "$@"; }}; {}"#,
-                command.replace("-context hub", "-context east")
-            );
-            let mut shell = self.environment.command("bash")?;
-            shell.args(["-ec", &script]).env("SEALANE", binary::path()?).current_dir(&self.folder);
-            eprintln!("$ {command}\n{}", run(&mut shell.into(), GUIDE_COMMAND_TIMEOUT).await?.trim_end());
+            let command = self.next_entry().with_context(|| format!("no command has {text:?}"))?.text;
+            eprintln!("$ {command}\n{}", self.run_script(&command, GUIDE_COMMAND_TIMEOUT).await?.trim_end());
             if command.contains(text) {
                 return Ok(());
             }
         }
+    }
+
+    /// Removes the next command, for a caller that runs it.
+    pub(super) fn next_entry(&mut self) -> Option<ConsoleEntry> {
+        self.commands.pop_front()
+    }
+
+    /// Runs shell commands in the folder of the guide's files, and returns their stdout.
+    pub(super) async fn run_script(&self, script: &str, timeout: Duration) -> Result<String> {
+        // The servers run in `east`.
+        let script = format!(
+            r#"sealane() {{ "$SEALANE" "$@"; }}; {}"#,
+            script.replace("-context hub", "-context east")
+        );
+        let mut shell = self.environment.command("bash")?;
+        shell.args(["-ec", &script]).env("SEALANE", binary::path()?).current_dir(&self.folder);
+        run(&mut shell.into(), timeout).await
     }
 
     /// Fails if a command has not run.
