@@ -48,6 +48,7 @@ impl ExportStreamHandler {
         let serving = self.serving.clone();
         let index =
             self.keep_waiting(write_session(&serving, self.agent.clone(), instance, action)).await??;
+        tracing::info!(cluster = %self.agent.name, %session, %instance, resume_after = resume, "opened a session");
         // An export stream opens only one session, so storing its id in the `OnceLock` cannot fail.
         self.opened.set(session).unwrap_or_default();
         // The agent's catalog is compared with this server's state, which must include the session.
@@ -58,7 +59,6 @@ impl ExportStreamHandler {
         let resumed = resume.is_some()
             && self.stored_session().is_some_and(|stored| stored.id == session && stored.sequence > 0);
         serving.leasing.on_heartbeat(self.agent.id, session);
-        tracing::info!(cluster = %self.agent.name, %session, %instance, resumed, "opened a session");
         self.send(Answer::Opened(pb::Opened { hello: Some(hello), resumed })).await?;
         Ok(session)
     }
