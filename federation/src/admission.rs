@@ -11,14 +11,16 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long an agent with [`AgentTimeout::FiveSeconds`] may stay in the queue.
+/// How long an agent with [`AgentTimeout::FiveSeconds`] may stay in the queues.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long its whole admission may take. It needs the rest of its five seconds to open the session.
+/// How long the hashing of its catalog may delay it. It needs the rest of its five seconds to open the session.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// An agent counts as waiting after this time.
 const WAITING_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long an agent still counts as waiting after it was last seen to wait: about the mean backoff of a rejected agent.
 const WAITING_TTL: Duration = Duration::from_millis(2_500);
+/// More new sessions in the raft log's queue could exceed their timeout on a slow server, and would be written again.
+const MAX_CONCURRENT_SESSION_WRITES: usize = 16;
 /// A larger catalog write is a bulk write. Smaller ones never wait for a permit.
 const BULK_WRITE_BYTES: usize = 16 * 1024;
 /// More bulk writes in the raft log's queue would delay the small ones, and then exceed their own timeout.
@@ -44,7 +46,8 @@ pub struct AdmissionControl(Arc<AdmissionQueues>);
 
 #[derive(Debug)]
 struct AdmissionQueues {
-    sessions: Arc<Semaphore>,
+    hashing: Arc<Semaphore>,
+    session_writes: Semaphore,
     bulk_writes: Semaphore,
     /// When each cluster's agent was last seen to wait.
     waiting: Mutex<BTreeMap<ClusterId, Instant>>,
@@ -61,7 +64,8 @@ impl Default for AdmissionControl {
 impl AdmissionControl {
     fn new(concurrency: usize) -> Self {
         AdmissionControl(Arc::new(AdmissionQueues {
-            sessions: Arc::new(Semaphore::new(concurrency)),
+            hashing: Arc::new(Semaphore::new(concurrency)),
+            session_writes: Semaphore::new(MAX_CONCURRENT_SESSION_WRITES),
             bulk_writes: Semaphore::new(MAX_CONCURRENT_BULK_WRITES),
             waiting: Mutex::default(),
             rejections: AtomicU64::default(),
@@ -82,23 +86,29 @@ impl AdmissionControl {
         self.0.rejections.load(Ordering::Relaxed)
     }
 
-    /// Waits in the queue, and runs the `preparation` of a new session. Once begun, the preparation is finished even if the agent
-    /// leaves, so it must keep its result for the next attempt.
-    pub(crate) async fn admit_session(
+    /// Hashes the catalog, unless the session is resumed, and then writes the session. Each step waits for a permit. Once begun,
+    /// `hashing` is finished even if the agent leaves, so it must keep its result for the next attempt.
+    pub(crate) async fn admit_session<T>(
         &self,
         cluster: ClusterId,
         agent_timeout: AgentTimeout,
-        preparation: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), OverloadedError> {
+        hashing: Option<impl Future<Output = ()> + Send + 'static>,
+        write: impl Future<Output = T>,
+    ) -> Result<T, OverloadedError> {
         let deadline = |limit| (agent_timeout == AgentTimeout::FiveSeconds).then(|| Instant::now() + limit);
         let (queue_deadline, deadline) = (deadline(QUEUE_TIMEOUT), deadline(ADMISSION_TIMEOUT));
         let admission = async {
-            let permit = before(queue_deadline, self.0.sessions.clone().acquire_owned()).await?;
-            let preparing = tokio::spawn(async move {
-                preparation.await;
-                drop(permit);
-            });
-            before(deadline, preparing).await.map(drop)
+            if let Some(hashing) = hashing {
+                let permit = before(queue_deadline, self.0.hashing.clone().acquire_owned()).await?;
+                let task = tokio::spawn(async move {
+                    hashing.await;
+                    drop(permit);
+                });
+                before(deadline, task).await.map(drop)?;
+            }
+            // A free permit is granted after the deadline too.
+            let _permit = before(queue_deadline, self.0.session_writes.acquire()).await?;
+            Ok(write.await)
         };
         self.count_waiting(cluster, admission).await.inspect_err(|OverloadedError| {
             self.0.rejections.fetch_add(1, Ordering::Relaxed);
@@ -136,11 +146,11 @@ impl AdmissionControl {
         }
     }
 
-    /// Lets no session in until the result is dropped.
+    /// Lets no catalog be hashed until the result is dropped.
     #[cfg(test)]
-    pub(crate) async fn block_sessions(&self) -> impl Drop + use<> {
-        let permits = u32::try_from(Self::default().0.sessions.available_permits()).unwrap();
-        self.0.sessions.clone().acquire_many_owned(permits).await.unwrap()
+    pub(crate) async fn block_hashing(&self) -> impl Drop + use<> {
+        let permits = u32::try_from(Self::default().0.hashing.available_permits()).unwrap();
+        self.0.hashing.clone().acquire_many_owned(permits).await.unwrap()
     }
 
     fn lock_waiting(&self) -> MutexGuard<'_, BTreeMap<ClusterId, Instant>> {

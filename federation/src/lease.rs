@@ -5,8 +5,7 @@
 //! at least two) go silent at once, the leader suspects that it is the one cut off (self-suspicion). It then lets no lease
 //! lapse until enough clusters return or an operator confirms that they are gone.
 //!
-//! An agent that waits for a session is alive, and one that is in its backoff may be (ADR 56). Their silent sessions are closed
-//! after one TTL, so that a restarted agent can take over, but their leases expire later.
+//! An agent that waits for a session is alive, and one that is in its backoff may be (ADR 56). Their leases expire later.
 
 mod monitor;
 
@@ -30,7 +29,7 @@ const LEASE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 const SELF_SUSPICION_TIMEOUT: Duration = Duration::from_secs(3);
 /// A proposed lease command that had no effect is proposed again after this delay.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long after an outage of the servers no lease expires: an agent's maximum backoff, and its timeout for connecting.
+/// How long after an outage of the servers a lease waits for its agent: the agent's maximum backoff, and its timeout for connecting.
 const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long an agent counts as alive after it was seen to wait: until it gives up, and then until it has reconnected.
 const WAITING_GRACE_PERIOD: Duration = Duration::from_secs(15);
@@ -90,8 +89,10 @@ struct LeaseEntry {
     renewed_at: MonotonicTime,
     /// The time of the last heartbeat.
     last_heartbeat: Option<MonotonicTime>,
-    /// When the agent was last seen to wait for a session, if it has sent no heartbeat since.
-    waited_at: Option<MonotonicTime>,
+    /// When an agent was last seen to wait, and for which session, if no heartbeat has arrived since.
+    waited: Option<(MonotonicTime, SessionId)>,
+    /// Whether another agent instance has asked for the session.
+    is_contended: bool,
     /// Whether the replicated log records the lease as live.
     live: bool,
     /// Whether the replicated log records the session's stream as closed.
@@ -106,14 +107,14 @@ struct LeaseEntry {
 
 impl LeaseEntry {
     fn is_waiting(&self, now: MonotonicTime) -> bool {
-        self.waited_at.is_some_and(|at| now < at + WAITING_GRACE_PERIOD)
+        self.waited.is_some_and(|(at, _)| now < at + WAITING_GRACE_PERIOD)
     }
 
     /// Whether a live lease has had no sign of its agent for this long.
     fn is_silent_for(&self, time: Duration, now: MonotonicTime) -> bool {
         self.live
             && !self.is_waiting(now)
-            && now >= self.renewed_at.max(self.waited_at.unwrap_or_default()) + time
+            && now >= self.waited.map_or(self.renewed_at, |(at, _)| at.max(self.renewed_at)) + time
     }
 
     /// Whether a live lease has had no heartbeat for a full TTL, and no command for it was proposed within the retry delay.
@@ -143,8 +144,8 @@ pub struct LeaseTable {
     last_tick: MonotonicTime,
     entries: BTreeMap<ClusterId, LeaseEntry>,
     suspected: Option<MonotonicTime>,
-    /// Until this time, agents may still be reconnecting after an outage.
-    no_expiry_before: MonotonicTime,
+    /// When the last outage of the servers ended.
+    outage_ended: Option<MonotonicTime>,
 }
 
 impl LeaseTable {
@@ -157,14 +158,14 @@ impl LeaseTable {
     /// Gives the agents time to reconnect, because the servers were unavailable until `ended`.
     pub fn on_outage(&mut self, ended: MonotonicTime) {
         if !self.entries.is_empty() {
-            self.no_expiry_before = ended + RECONNECT_GRACE_PERIOD;
+            self.outage_ended = Some(ended);
         }
     }
 
-    /// Records that an agent waits for the session that will replace `session`.
+    /// Records that an agent waits for `session` to open.
     pub fn on_waiting(&mut self, now: MonotonicTime, cluster: ClusterId, session: SessionId) {
-        if let Some(entry) = self.entries.get_mut(&cluster).filter(|k| k.session == session) {
-            (entry.waited_at, entry.confirmed) = (Some(now), false);
+        if let Some(entry) = self.entries.get_mut(&cluster) {
+            (entry.waited, entry.confirmed) = (Some((now, session)), false);
         }
     }
 
@@ -192,10 +193,15 @@ impl LeaseTable {
         cluster: ClusterId,
         session: SessionId,
     ) -> Option<LeaseAction> {
-        let entry = self.entries.get_mut(&cluster).filter(|k| k.session == session)?;
+        let entry = self.entries.get_mut(&cluster)?;
+        if entry.session != session {
+            // The table learns of a new session only at its next tick.
+            entry.waited.take_if(|(_, awaited)| *awaited == session);
+            return None;
+        }
         entry.renewed_at = now;
         entry.last_heartbeat = Some(now);
-        entry.waited_at = None;
+        entry.waited = None;
         entry.lapsed_at = None;
         entry.confirmed = false;
         entry.revival(now).then_some(LeaseAction::Revive(cluster, session))
@@ -231,25 +237,27 @@ impl LeaseTable {
     }
 
     fn reconcile(&mut self, now: MonotonicTime, state: &State) {
-        self.entries.retain(|id, entry| {
-            let session = state.clusters.get(id).and_then(|c| c.session.as_ref());
-            session.is_some_and(|s| s.id == entry.session)
-        });
+        self.entries.retain(|id, _| state.clusters.get(id).is_some_and(|c| c.session.is_some()));
         for cluster in state.clusters.values() {
             let Some(session) = &cluster.session else { continue };
             let live = matches!(cluster.lease, Lease::Live { .. });
-            let entry = self.entries.entry(cluster.id).or_insert_with(|| LeaseEntry {
+            let new_entry = |waited| LeaseEntry {
                 session: session.id,
                 renewed_at: now,
                 last_heartbeat: None,
-                waited_at: None,
+                waited,
+                is_contended: false,
                 live,
                 closed: session.closed,
                 lapsed_at: None,
                 proposed: None,
                 confirmed: false,
-            });
-            entry.closed = session.closed;
+            };
+            let entry = self.entries.entry(cluster.id).or_insert_with(|| new_entry(None));
+            if entry.session != session.id {
+                *entry = new_entry(entry.waited);
+            }
+            (entry.closed, entry.is_contended) = (session.closed, session.refused.is_some());
             if entry.live != live {
                 entry.proposed = None;
                 entry.lapsed_at = (!live && !entry.confirmed).then_some(now);
@@ -284,8 +292,12 @@ impl LeaseTable {
     fn lapses(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         let waiting = self.entries.values().filter(|k| k.is_waiting(now)).count();
         let ttl = if waiting >= OVERLOAD_WAITING_AGENTS { OVERLOAD_LEASE_TTL } else { LEASE_TTL };
-        let may_expire = now >= self.no_expiry_before;
-        let is_gone = |k: &LeaseEntry| k.confirmed || may_expire && k.is_silent_for(ttl, now);
+        let outage_ended = self.outage_ended.filter(|ended| now < *ended + RECONNECT_GRACE_PERIOD);
+        let may_be_in_backoff = |k: &LeaseEntry| {
+            outage_ended
+                .is_some_and(|ended| k.last_heartbeat.is_none_or(|at| at + SELF_SUSPICION_TIMEOUT <= ended))
+        };
+        let is_gone = |k: &LeaseEntry| k.confirmed || k.is_silent_for(ttl, now) && !may_be_in_backoff(k);
         let due = self.entries.iter_mut().filter(|(_, k)| k.overdue(now) && is_gone(k));
         due.map(|(id, entry)| {
             entry.proposed = Some(now);
@@ -297,7 +309,9 @@ impl LeaseTable {
     /// Closes the agent sessions that send no heartbeats while their leases may not expire. Left open, the old sessions would
     /// keep every agent that restarted together with the servers from opening a new one.
     fn closes(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
-        let due = self.entries.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));
+        let is_due =
+            |k: &LeaseEntry| !k.closed && k.overdue(now) && (k.is_contended || self.suspected.is_some());
+        let due = self.entries.iter_mut().filter(|(_, k)| is_due(k));
         due.map(|(id, entry)| {
             entry.proposed = Some(now);
             LeaseAction::Close(*id, entry.session)

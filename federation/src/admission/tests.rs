@@ -1,4 +1,4 @@
-//! A restarted server and its fleet, in virtual time. The admission control is real. Hashing is a sleep.
+//! A restarted server and its fleet, in virtual time. The admission control is real. Hashing and the log are sleeps.
 
 use super::*;
 use futures::future::join_all;
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 /// The timeout of a released agent, and its maximum backoff.
 const FIVE_SECONDS: Duration = Duration::from_secs(5);
-const SESSION_WRITE_TIME: Duration = Duration::from_millis(200);
+const SESSION_WRITE_TIME: Duration = Duration::from_millis(50);
 
 /// The order of a server's steps.
 #[derive(Clone, Copy)]
@@ -25,6 +25,8 @@ struct SlowServer {
     control: AdmissionControl,
     hashed: Mutex<BTreeSet<ClusterId>>,
     sessions: AtomicU64,
+    /// When the log will have committed all sessions that were proposed so far.
+    log_idle_at: Mutex<Instant>,
 }
 
 #[derive(Debug)]
@@ -38,7 +40,9 @@ struct Recovery {
 impl SlowServer {
     async fn write_session(&self) {
         self.sessions.fetch_add(1, Ordering::Relaxed);
-        sleep(SESSION_WRITE_TIME).await;
+        let committed = Instant::now().max(*self.log_idle_at.lock().unwrap()) + SESSION_WRITE_TIME;
+        *self.log_idle_at.lock().unwrap() = committed;
+        tokio::time::sleep_until(committed).await;
     }
 
     async fn open(
@@ -50,7 +54,10 @@ impl SlowServer {
         if let Design::WriteThenHash = self.design {
             self.write_session().await;
             let hash = async move { sleep(hash_time).await };
-            return self.control.admit_session(cluster, AgentTimeout::ServerSilence, hash).await;
+            return self
+                .control
+                .admit_session(cluster, AgentTimeout::ServerSilence, Some(hash), async {})
+                .await;
         }
         let server = self.clone();
         let hash = async move {
@@ -58,19 +65,23 @@ impl SlowServer {
                 sleep(hash_time).await;
             }
         };
-        self.control.admit_session(cluster, agent_timeout, hash).await?;
-        self.write_session().await;
-        Ok(())
+        self.control.admit_session(cluster, agent_timeout, Some(hash), self.write_session()).await
     }
 }
 
-/// Lets all agents reconnect, for one and a half times as long as hashing each catalog once takes.
+/// Lets all agents reconnect, for one and a half times as long as hashing and writing once for each takes.
 async fn recover(design: Design, seed: u64, agents: &[AgentTimeout], hash_ms: Range<u64>) -> Recovery {
     let (control, mut rng) = (AdmissionControl::new(1), StdRng::seed_from_u64(seed));
-    let server = &Arc::new(SlowServer { design, control, hashed: Mutex::default(), sessions: 0.into() });
+    let server = &Arc::new(SlowServer {
+        design,
+        control,
+        hashed: Mutex::default(),
+        sessions: 0.into(),
+        log_idle_at: Mutex::new(Instant::now()),
+    });
     let costs: Vec<_> =
         agents.iter().map(|_| Duration::from_millis(rng.random_range(hash_ms.clone()))).collect();
-    let limit = costs.iter().sum::<Duration>() * 3 / 2;
+    let limit = costs.iter().map(|cost| *cost + SESSION_WRITE_TIME).sum::<Duration>() * 3 / 2;
     let fleet = (1..).zip(agents).zip(costs).map(|((id, &agent_timeout), cost)| {
         let mut rng = StdRng::seed_from_u64(rng.random());
         let open_timeout = if agent_timeout == AgentTimeout::FiveSeconds { FIVE_SECONDS } else { limit };
@@ -95,13 +106,15 @@ async fn recover(design: Design, seed: u64, agents: &[AgentTimeout], hash_ms: Ra
     }
 }
 
-/// The server hashes five catalogs a second, and the retries of released agents ask for more than sixty.
+/// The server hashes five catalogs a second, or writes twenty sessions, and the retries of released agents ask for more than sixty.
 #[tokio::test(start_paused = true)]
 async fn all_agents_of_an_overloaded_server_finish_with_one_session_each() {
-    for (seed, released) in [(1, 500), (2, 250), (3, 0)] {
+    for (seed, released, hash_ms) in
+        [(1, 500, 100..300), (2, 250, 100..300), (3, 0, 100..300), (4, 500, 1..3)]
+    {
         let mut agents = vec![AgentTimeout::FiveSeconds; released];
         agents.resize(500, AgentTimeout::ServerSilence);
-        let recovery = recover(Design::AdmissionControl, seed, &agents, 100..300).await;
+        let recovery = recover(Design::AdmissionControl, seed, &agents, hash_ms).await;
         assert_eq!((recovery.finished, recovery.sessions), (500, 500), "seed {seed}");
         assert!(recovery.most_waiting > 250, "{recovery:?}");
         assert_eq!(recovery.rejections > 0, released > 0, "{recovery:?}");

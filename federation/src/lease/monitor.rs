@@ -22,7 +22,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for one heartbeat batch to the leader.
-const HEARTBEAT_RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+const HEARTBEAT_RELAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A follower fetches the leader's table of last agent contacts once in this many lease ticks.
 const TICKS_PER_TABLE_FETCH: u32 = 4;
 /// A longer time without contact to a leader is an outage, after which agents are in a long backoff. An election takes less.
@@ -144,13 +144,10 @@ impl LeaseManager {
     }
 
     /// Records that a cluster's agent waits for this server to open its session.
-    pub fn on_waiting(&self, cluster: ClusterId) {
-        let machine = self.0.parts.replica.state();
-        let session = machine.1.state.clusters.get(&cluster).and_then(|cluster| cluster.session.as_ref());
-        let Some(session) = session else { return };
+    pub fn on_waiting(&self, cluster: ClusterId, session: SessionId) {
         let mut tracker = self.lock_state();
-        tracker.pending_waiting.insert(cluster, session.id);
-        tracker.leases.on_waiting(self.now(), cluster, session.id);
+        tracker.pending_waiting.insert(cluster, session);
+        tracker.leases.on_waiting(self.now(), cluster, session);
     }
 
     /// Records a connected agent's applied revision and error text. Returns whether the error text changed.

@@ -162,10 +162,12 @@ fn mass_silence_triggers_self_suspicion_until_heartbeats_return() {
 
 #[test]
 fn after_an_outage_leases_last_until_every_agent_could_reconnect() {
-    let mut bench = LeaseFixture::new(3);
+    let mut bench = LeaseFixture::new(5);
     bench.leases.on_outage(bench.now);
-    assert_eq!(bench.run(RECONNECT_GRACE_PERIOD - ms(250), &[1, 2]), [close(3)]);
-    assert_eq!(bench.run(ms(250), &[1, 2]), [lapse(3)]);
+    assert_eq!(bench.run(ms(250), &[1, 2, 3, 4]), []);
+    assert_eq!(bench.run(LEASE_TTL, &[1, 2, 3]), [lapse(4)], "it had reconnected");
+    assert_eq!(bench.run(RECONNECT_GRACE_PERIOD - LEASE_TTL - ms(500), &[1, 2, 3]), []);
+    assert_eq!(bench.run(ms(250), &[1, 2, 3]), [lapse(5)]);
 }
 
 #[test]
@@ -177,9 +179,7 @@ fn waiting_agents_keep_their_leases_while_a_dead_cluster_loses_its_own() {
             for n in (2..=clusters).filter(|_| round % 2 == 1) {
                 bench.leases.on_waiting(bench.now, ClusterId(n), session(n));
             }
-            let lapses =
-                bench.run(LEASE_TTL, &[]).into_iter().filter(|a| matches!(a, LeaseAction::Lapse(..)));
-            expired.extend(lapses.map(|action| (LEASE_TTL * round, action)));
+            expired.extend(bench.run(LEASE_TTL, &[]).into_iter().map(|action| (LEASE_TTL * round, action)));
             assert_eq!(bench.leases.suspected(), None);
         }
         assert_eq!(expired, [(ttl, lapse(1))]);
@@ -190,12 +190,24 @@ fn waiting_agents_keep_their_leases_while_a_dead_cluster_loses_its_own() {
 fn a_wait_prolongs_a_lease_only_for_the_grace_period_and_until_the_next_heartbeat() {
     let mut bench = LeaseFixture::new(5);
     for n in [4, 5] {
-        bench.leases.on_waiting(bench.now, ClusterId(n), session(n));
+        bench.leases.on_waiting(bench.now, ClusterId(n), session(9));
+        bench.open(n, session(9));
     }
-    bench.leases.on_heartbeat(bench.now, ClusterId(4), session(4));
-    assert_eq!(bench.run(LEASE_TTL, &[1, 2, 3]), [lapse(4), close(5)]);
-    assert_eq!(bench.run(WAITING_GRACE_PERIOD - LEASE_TTL - ms(250), &[1, 2, 3]), []);
+    bench.leases.on_heartbeat(bench.now, ClusterId(4), session(9));
+    let lapse = |n| LeaseAction::Lapse(ClusterId(n), session(9));
+    assert_eq!(bench.run(LEASE_TTL + ms(250), &[1, 2, 3]), [lapse(4)]);
+    assert_eq!(bench.run(WAITING_GRACE_PERIOD - LEASE_TTL - ms(500), &[1, 2, 3]), []);
     assert_eq!(bench.run(ms(250), &[1, 2, 3]), [lapse(5)]);
+}
+
+#[test]
+fn the_session_of_a_crashed_agent_is_closed_for_its_waiting_successor() {
+    let mut bench = LeaseFixture::new(3);
+    let (cluster, session, instance) = (ClusterId(3), session(9), InstanceId([9; 16]));
+    bench.leases.on_waiting(bench.now, cluster, session);
+    let agent = Principal::Agent(ClusterName::parse("c3").unwrap());
+    bench.apply(Some(agent), Do::OpenSession { cluster, session, instance, uid: None, resume: None });
+    assert_eq!(bench.run(LEASE_TTL, &[1, 2]), [close(3)]);
 }
 
 #[test]

@@ -160,7 +160,7 @@ impl ExportStreamHandler {
                 self.send(Answer::Heartbeat(pb::HeartbeatAck { number, holders, expiring })).await
             }
             Some(Kind::Digests(digests)) => {
-                let want = self.want(digests).await?;
+                let want = self.want(session, digests).await?;
                 self.send(Answer::Want(want)).await
             }
             Some(Kind::Write(write)) => {
@@ -233,9 +233,9 @@ impl ExportStreamHandler {
     }
 
     /// Compares the agent's catalog digests with the replicated state, and returns the parts that the agent must resend.
-    async fn want(&mut self, digests: pb::Digests) -> Result<pb::Want, Status> {
+    async fn want(&mut self, session: SessionId, digests: pb::Digests) -> Result<pb::Want, Status> {
         let comparison = self.digests.clone().compare(self.serving.state(), self.agent.id, digests);
-        let want = self.keep_waiting(comparison).await??;
+        let want = self.keep_waiting(session, comparison).await??;
         want.ok_or_else(|| self.serving.removal_status(&self.agent, "the cluster was removed".to_owned()))
     }
 

@@ -36,7 +36,7 @@ async fn agents_of_an_overloaded_follower_resume_or_wait_and_only_a_dead_one_los
     let [queued, released, resuming] = &members[..] else { unreachable!() };
     let stored = |id: ClusterId| bench.replica(1).state().1.state.clusters[&id].clone();
     let admission = bench.servers[&server].serving.admission.clone();
-    let overload = admission.block_sessions().await;
+    let overload = admission.block_hashing().await;
     let mut waiting = TestSession::open_with(&bench, server, queued, reopen(&bench, None)).await.unwrap();
 
     let mut resumed =

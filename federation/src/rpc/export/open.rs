@@ -22,7 +22,7 @@ use tonic::Status;
 /// Timeout for the agent's `Open` message, the first on an export stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long this server may take to apply a write that it acknowledged.
-const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl ExportStreamHandler {
     pub(super) async fn open(&mut self) -> Result<SessionId, Status> {
@@ -39,23 +39,27 @@ impl ExportStreamHandler {
         // Drop the Kubernetes cluster's UID if the federation is below command version 2, which cannot store it.
         let uid = uid.filter(|_| self.serving.replica.state().1.state.meta.cluster_version >= 2);
         let resume = open.resume.filter(|_| hello::has_feature(&hello, hello::FEATURE_SESSION_RESUME));
-        // A resumed session needs no digests, so it skips the queue.
-        if resume.is_none() || !self.stored_session().is_some_and(|stored| stored.id.has_same_origin(session))
-        {
-            self.wait_for_admission().await?;
-        }
-        let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid, resume };
-        let serving = self.serving.clone();
-        let index =
-            self.keep_waiting(write_session(&serving, self.agent.clone(), instance, action)).await??;
-        tracing::info!(cluster = %self.agent.name, %session, %instance, resume_after = resume, "opened a session");
-        // An export stream opens only one session, so storing its id in the `OnceLock` cannot fail.
-        self.opened.set(session).unwrap_or_default();
-        // The agent's catalog is compared with this server's state, which must include the session.
-        let applied = serving.replica.wait_applied(index, Instant::now() + LOCAL_APPLY_TIMEOUT);
-        self.keep_waiting(applied).await?.map_err(|_| {
-            Status::unavailable("this server has not caught up with the others: try another server")
-        })?;
+        // A session that will be resumed needs no digests. This server may not have applied its last write yet.
+        let is_new = resume.is_none()
+            || !self.stored_session().is_some_and(|stored| stored.id.has_same_origin(session));
+        let hashing = is_new.then(|| self.hash_catalog());
+        let (serving, agent, opened) = (self.serving.clone(), self.agent.clone(), self.opened.clone());
+        let write = async {
+            let action = Action::OpenSession { cluster: agent.id, session, instance, uid, resume };
+            let index = write_session(&serving, &agent, instance, action).await?;
+            tracing::info!(cluster = %agent.name, %session, %instance, resume_after = resume, "opened a session");
+            // An export stream opens only one session, so storing its id in the `OnceLock` cannot fail.
+            opened.set(session).unwrap_or_default();
+            // The agent's catalog is compared with this server's state, which must include the session.
+            let applied = serving.replica.wait_applied(index, Instant::now() + LOCAL_APPLY_TIMEOUT).await;
+            applied.map_err(|_| {
+                Status::unavailable("this server has not caught up with the others: try another server")
+            })
+        };
+        let admitted = serving.admission.admit_session(agent.id, self.agent_timeout, hashing, write);
+        self.keep_waiting(session, admitted)
+            .await?
+            .map_err(|overloaded| Status::unavailable(overloaded.to_string()))??;
         let resumed = resume.is_some()
             && self.stored_session().is_some_and(|stored| stored.id == session && stored.sequence > 0);
         serving.leasing.on_heartbeat(self.agent.id, session);
@@ -80,21 +84,22 @@ impl ExportStreamHandler {
         self.serving.replica.state().1.state.clusters.get(&self.agent.id)?.session.clone()
     }
 
-    async fn wait_for_admission(&mut self) -> Result<(), Status> {
+    fn hash_catalog(&self) -> impl Future<Output = ()> + use<> {
         let (serving, digests, cluster) = (self.serving.clone(), self.digests.clone(), self.agent.id);
-        let admission = serving.admission.clone();
-        let preparation = async move { digests.prepare(serving.state(), cluster).await };
-        let admitted = self.keep_waiting(admission.admit_session(cluster, self.agent_timeout, preparation));
-        admitted.await?.map_err(|overloaded| Status::unavailable(overloaded.to_string()))
+        async move { digests.prepare(serving.state(), cluster).await }
     }
 
     /// Runs work for which the agent waits. Meanwhile the agent keeps its lease, and learns that this server is alive.
-    pub(super) async fn keep_waiting<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Status> {
+    pub(super) async fn keep_waiting<T>(
+        &mut self,
+        session: SessionId,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Status> {
         let (mut work, mut last_received) = (pin!(work), Instant::now());
         let mut ticks = interval_at(last_received + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let takes_queued = self.agent_timeout == AgentTimeout::ServerSilence;
-        self.serving.leasing.on_waiting(self.agent.id);
+        self.serving.leasing.on_waiting(self.agent.id, session);
         loop {
             tokio::select! {
                 biased;
@@ -106,9 +111,14 @@ impl ExportStreamHandler {
                         return Err(Status::invalid_argument("a waiting agent may send only heartbeats"));
                     }
                     last_received = Instant::now();
-                    self.serving.leasing.on_waiting(self.agent.id);
+                    self.serving.leasing.on_waiting(self.agent.id, session);
                 }
-                _ = ticks.tick(), if takes_queued => {
+                // An older agent sends nothing while it waits, but ends its stream when it gives up.
+                _ = ticks.tick() => {
+                    if !takes_queued {
+                        self.serving.leasing.on_waiting(self.agent.id, session);
+                        continue;
+                    }
                     self.leaderless.check(&self.serving)?;
                     // Never block here: `work` may be given a permit, for which other agents wait.
                     let queued = self.answers.try_send(Ok(pb::ExportReply { kind: Some(Answer::Queued(pb::Queued {})) }));
@@ -124,7 +134,7 @@ impl ExportStreamHandler {
 /// Commits a new session, and returns its index in the log.
 async fn write_session(
     serving: &ServerContext,
-    agent: AuthenticatedAgent,
+    agent: &AuthenticatedAgent,
     instance: InstanceId,
     action: Action,
 ) -> Result<u64, Status> {
