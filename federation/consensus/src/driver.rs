@@ -88,6 +88,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
 
     fn run_loop(&mut self) -> Result<(), FatalReplicaError> {
         let mut transfer_deadline: Option<Instant> = None;
+        self.replay()?;
         self.campaign_if_alone()?;
         loop {
             let until = if self.node.has_backlog() { Instant::now() } else { self.next_tick() };
@@ -99,6 +100,17 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
             self.step(work, Instant::now(), &mut |_| Ok(()))?;
             if transfer_deadline.is_some_and(|until| !self.leads_others() || Instant::now() >= until) {
                 return self.flush_on_shutdown();
+            }
+        }
+    }
+
+    /// Applies the entries that the log has as committed. This comes before any log write, so a full disk cannot interrupt it.
+    fn replay(&mut self) -> Result<(), FatalReplicaError> {
+        loop {
+            self.node.set_state_records(self.actor.state_records());
+            self.round(Vec::new())?;
+            if !self.node.has_backlog() {
+                return Ok(());
             }
         }
     }

@@ -448,10 +448,12 @@ impl<L: RaftLog> RaftNode<L> {
 
     fn tick(&mut self) {
         self.ticks += 1;
-        // The election timer pauses during a backlog: a leader could answer no write before its end, and each campaign reads
-        // all unapplied entries.
         if self.is_leader() || !self.is_applying_backlog {
             self.raw.tick();
+        } else if self.raw.raft.election_elapsed < self.config.election_ticks {
+            // Let the leader's lease expire, so that this node votes, but do not campaign: as leader it could answer no write
+            // before the backlog's end, and each campaign reads all unapplied entries.
+            self.raw.raft.election_elapsed += 1;
         }
         let (expired, again) = self.reads.tick();
         self.effects.extend(expired.into_iter().map(|t| NodeEffect::Answer(t, RequestOutcome::ReadExpired)));

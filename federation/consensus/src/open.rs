@@ -242,6 +242,7 @@ where
         for record in seed.records {
             writer.push(&record)?;
         }
+        // This reads the synced file back and verifies it.
         writer.finish()?;
     }
     Ok(Wal::create(&at.log(), wal, position, seed.hard_state, rand::random())?)

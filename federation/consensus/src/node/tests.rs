@@ -163,6 +163,24 @@ fn heartbeats_are_answered_while_a_backlog_is_applied() {
 }
 
 #[test]
+fn a_follower_with_a_backlog_votes_once_the_leader_lease_has_expired() {
+    let mut net = TestNetwork::new(12);
+    net.until_leader();
+    net.settle();
+    let old = net.leader();
+    let (current, busy) = (old % 3 + 1, (old + 1) % 3 + 1);
+    let command = Bytes::from(vec![0; APPLY_BATCH_BYTES as usize]);
+    let proposals = (1..=120).map(|token| Proposal { token, command: command.clone() });
+    net.step(old, vec![NodeInput::Propose(proposals.collect())]);
+    net.settle_in_batches();
+    net.cut(old);
+    net.step(busy, (0..40).map(|_| NodeInput::Tick).collect());
+    net.time_out(current);
+    assert!(net.has_backlog(busy));
+    assert_eq!(net.leader(), current);
+}
+
+#[test]
 fn a_read_without_a_leader_expires_and_one_after_it_is_retried() {
     let mut net = TestNetwork::new(5);
     let early = net.read(1);
