@@ -3,6 +3,7 @@
 pub(crate) mod address_health;
 pub(crate) mod circuit_breaker;
 pub(crate) mod client_affinity;
+pub(crate) mod hello_limit;
 mod outlier;
 pub(crate) mod picker;
 mod preauth_limit;

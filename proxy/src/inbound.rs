@@ -43,7 +43,7 @@ use crate::tls::{self, ALPN_CONTINUE, ALPN_TEST_CALL};
 use app_dialer::AppDialer;
 use connect_retry::{
     AttemptsFailed, BackendAttemptError, BackendAttempts, BackendFallback, LoadGuard, StopReason,
-    more_from_caller,
+    caller_closed,
 };
 use exit::ExitConnection;
 use handshake_authz::HandshakeAuthorizer;
@@ -79,7 +79,8 @@ impl IncomingTls {
     }
 }
 
-/// Applies the connection limits and reads the ClientHello; `None` if the connection was rejected.
+/// Applies the connection limits, reads the ClientHello, and waits in the handshake queue; `None` if the connection was
+/// rejected.
 pub(crate) async fn accept_hello(
     context: &ProxyContext,
     limiter: &Arc<ConnectionLimiter>,
@@ -109,6 +110,12 @@ pub(crate) async fn accept_hello(
             if hello.parsed.offers_sealane_protocol()
                 || context.current.load().accepts_foreign_callers(hello.parsed.server_name.as_deref()) =>
         {
+            // Box the future, so that an open connection does not keep its memory.
+            if let Err(reason) = Box::pin(permit.wait_in_handshake_queue(caller_closed(&stream))).await {
+                context.metrics.rejected(reason);
+                reset_on_drop(&stream);
+                return None;
+            }
             return Some((permit, stream, hello));
         }
         Ok(_) => {
@@ -440,7 +447,7 @@ async fn caller_gone(context: &ProxyContext, caller: &TcpStream, permit: &Connec
     // not count.
     sleep(APP_HEDGE_DELAY).await;
     tokio::select! {
-        Err(error) = more_from_caller(caller) => error,
+        error = caller_closed(caller) => error,
         error = evicted(context, permit) => error,
     }
 }

@@ -44,6 +44,8 @@ pub(crate) const CLIENT_RESET_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a proxy waits for room in an application's listen queue.
 pub(crate) const APP_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a ClientHello may wait in the handshake queue of an overloaded proxy.
+pub(crate) const HANDSHAKE_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a gateway waits for a sidecar, which connects to its application before it responds.
 pub(crate) const SIDECAR_TIMEOUT: Duration = Duration::from_secs(33);
 /// How long a caller waits for one candidate: for the handshake, or for the first stream of a new session.
@@ -65,5 +67,6 @@ const _: () = {
     assert!(is_ascending(&[APP_CONNECT_TIMEOUT, SIDECAR_TIMEOUT, CANDIDATE_TIMEOUT, CALL_TIMEOUT]));
     assert!(is_ascending(&[FALLBACK_TIMEOUT.saturating_add(SIDECAR_TIMEOUT), CANDIDATE_TIMEOUT]));
     assert!(is_ascending(&[EXIT_CONNECT_TIMEOUT, STREAM_TIMEOUT, EXIT_RESPONSE_TIMEOUT, CALL_TIMEOUT]));
+    assert!(is_ascending(&[HANDSHAKE_QUEUE_TIMEOUT, SIDECAR_TIMEOUT]));
     assert!(is_ascending(&[DNS_TIMEOUT, CANDIDATE_TIMEOUT]));
 };

@@ -17,6 +17,7 @@ use crate::authz::pod_access::PodAccess;
 use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::address_health::AddressHealth;
 use crate::balance::client_affinity::AffinityTable;
+use crate::balance::hello_limit::ClientHelloLimiter;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::remote_endpoints::DiscoveredEndpoints;
 use crate::config::snapshot::destination::OutboundDestination;
@@ -127,8 +128,17 @@ pub(crate) struct SnapshotBuilder {
     loads: BTreeMap<SocketAddr, Weak<AtomicU32>>,
     /// The pre-authentication connection limiters, keyed by application address.
     preauth: BTreeMap<SocketAddr, Weak<PreauthLimiter>>,
+    /// Keyed by application address, like `preauth`.
+    hello_limiters: BTreeMap<SocketAddr, Weak<ClientHelloLimiter>>,
     /// The cache size at which unused entries are next swept.
     sweep_at: usize,
+}
+
+/// The state that all backends with this address share, also across snapshots.
+fn shared_state<T: Default>(cache: &mut BTreeMap<SocketAddr, Weak<T>>, address: SocketAddr) -> Arc<T> {
+    let state = cache.get(&address).and_then(Weak::upgrade).unwrap_or_default();
+    cache.insert(address, Arc::downgrade(&state));
+    state
 }
 
 impl SnapshotBuilder {
@@ -176,6 +186,7 @@ impl SnapshotBuilder {
             client_affinity: AffinityTable::default(),
             loads: BTreeMap::new(),
             preauth: BTreeMap::new(),
+            hello_limiters: BTreeMap::new(),
             sweep_at: MIN_SWEEP_THRESHOLD,
         }
     }
@@ -433,6 +444,7 @@ impl SnapshotBuilder {
         self.health.retain(|_, health| health.strong_count() > 0);
         self.loads.retain(|_, load| load.strong_count() > 0);
         self.preauth.retain(|_, preauth| preauth.strong_count() > 0);
+        self.hello_limiters.retain(|_, limiter| limiter.strong_count() > 0);
         self.client_tls.retain(|_, dial| dial.strong_count() > 0);
         self.pools.retain(|_, (pool, _)| pool.strong_count() > 0);
         self.gateway_addresses.retain(|_, health| health.strong_count() > 0);
@@ -542,13 +554,7 @@ impl SnapshotBuilder {
             Some(own) => self.health(dialled.to_string(), own, service, port),
             None => Arc::default(),
         };
-        let existing = self.loads.get(&dialled).and_then(Weak::upgrade);
-        let load = existing.unwrap_or_default();
-        self.loads.insert(dialled, Arc::downgrade(&load));
         let application = SocketAddr::new(address, app_port);
-        let existing = self.preauth.get(&application).and_then(Weak::upgrade);
-        let preauth = existing.unwrap_or_default();
-        self.preauth.insert(application, Arc::downgrade(&preauth));
         Arc::new(Backend {
             endpoint,
             address,
@@ -558,9 +564,10 @@ impl SnapshotBuilder {
             access,
             exit,
             rate_limit,
-            load,
+            load: shared_state(&mut self.loads, dialled),
             health,
-            preauth,
+            preauth: shared_state(&mut self.preauth, application),
+            hello_limiter: shared_state(&mut self.hello_limiters, application),
         })
     }
 

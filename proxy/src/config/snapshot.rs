@@ -16,6 +16,7 @@ use crate::authz::peer::PeerCluster;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimit;
 use crate::balance::client_affinity::ClientAffinity;
+use crate::balance::hello_limit::ClientHelloLimiter;
 use crate::balance::picker::CandidateState;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::{AppProtocol, RequestProtocol};
@@ -437,6 +438,8 @@ pub(crate) struct Backend {
     pub(crate) health: Arc<EndpointHealth>,
     /// Limits connections to the backend's application for callers that have not authenticated yet.
     pub(crate) preauth: Arc<PreauthLimiter>,
+    /// Limits the ClientHellos that a gateway forwards to the backend's proxy.
+    pub(crate) hello_limiter: Arc<ClientHelloLimiter>,
 }
 
 /// The load balancing weight of one endpoint. It divides evenly among any possible number of gateways that terminate TLS for

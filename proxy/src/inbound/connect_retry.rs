@@ -289,6 +289,14 @@ pub(crate) async fn more_from_caller(caller: &TcpStream) -> io::Result<()> {
     }
 }
 
+/// Waits until a caller closes its connection without sending more than its ClientHello.
+pub(crate) async fn caller_closed(caller: &TcpStream) -> io::Error {
+    match more_from_caller(caller).await {
+        Ok(()) => std::future::pending().await,
+        Err(error) => error,
+    }
+}
+
 /// Counts one connection in a backend's load until dropped.
 #[derive(Debug)]
 pub(crate) struct LoadGuard(Arc<AtomicU32>);

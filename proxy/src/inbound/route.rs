@@ -169,6 +169,7 @@ mod tests {
             load: Arc::default(),
             health: Arc::default(),
             preauth: Arc::default(),
+            hello_limiter: Arc::default(),
         })
     }
 

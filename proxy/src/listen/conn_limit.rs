@@ -5,11 +5,16 @@
 //! flood evicts its own connections, and a fast client gets through. Recent handshakes have a grace period unless the limit
 //! is far exceeded: when a whole cluster reconnects from one address, its handshakes are not dropped just before they
 //! finish.
+//!
+//! The handshake queue starts handshakes only as fast as the proxy has CPU for them. Its order is the opposite of the eviction
+//! order, so eviction removes the connections for which nothing was done.
 
 use crate::telemetry::reject_reason::RejectReason;
+use crate::timeouts::HANDSHAKE_QUEUE_TIMEOUT;
 use sealane_core::net::cidr::Cidr;
 use sealane_http::SharedLimit;
 use sealane_runtime::eviction::EvictionQueue;
+use sealane_runtime::lifo_semaphore::LifoSemaphore;
 use sealane_runtime::rate_limit::WindowCounter;
 use std::collections::HashMap;
 use std::fmt;
@@ -17,6 +22,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of source addresses that a connection limiter tracks, plus one for each open connection.
@@ -27,6 +33,8 @@ const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(1);
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The eviction grace period does not apply while pending handshakes exceed this multiple of `max_handshakes`.
 const OVERLOAD_FACTOR: usize = 4;
+/// The maximum number of handshakes that start in one pass through the runtime's ready tasks.
+const HANDSHAKES_PER_PASS: usize = 8;
 /// The limit for load balancer connections whose PROXY protocol header has not arrived yet. The header normally arrives at
 /// once; until then no per-source limit applies.
 const MAX_PENDING_PROXY_HEADERS: usize = 1024;
@@ -150,6 +158,7 @@ struct LimiterState {
 pub(crate) struct ConnectionLimiter {
     limits: ListenerLimits,
     state: Mutex<LimiterState>,
+    handshake_queue: LifoSemaphore,
     /// Slots for load balancer connections whose PROXY protocol header is outstanding.
     pub(crate) pending_proxy_headers: Semaphore,
 }
@@ -160,6 +169,7 @@ impl ConnectionLimiter {
         Arc::new(ConnectionLimiter {
             limits,
             state: Mutex::default(),
+            handshake_queue: LifoSemaphore::new(HANDSHAKES_PER_PASS),
             pending_proxy_headers: Semaphore::new(MAX_PENDING_PROXY_HEADERS),
         })
     }
@@ -274,6 +284,29 @@ impl ConnectionPermit {
         self.evicted.cancelled().await;
     }
 
+    /// Waits until the connection's handshake may start. A permit of the queue is held only while the runtime runs its other
+    /// ready tasks. So handshakes that have started come before new ones, and a slow client delays nobody.
+    ///
+    /// # Errors
+    /// Fails if `client_closed` completes first, or if the connection is evicted or times out.
+    pub(crate) async fn wait_in_handshake_queue(
+        &self,
+        client_closed: impl Future,
+    ) -> Result<(), RejectReason> {
+        let admitted = async {
+            let permit = timeout(HANDSHAKE_QUEUE_TIMEOUT, self.limiter.handshake_queue.acquire(self.source));
+            let _permit = permit.await.map_err(|_| RejectReason::Evicted)?;
+            tokio::task::yield_now().await;
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            _ = client_closed => Err(RejectReason::ClosedEarly),
+            result = admitted => result,
+            () = self.evicted() => Err(RejectReason::Evicted),
+        }
+    }
+
     /// The limiter that issued this permit.
     pub(crate) fn limiter(&self) -> Arc<ConnectionLimiter> {
         Arc::clone(&self.limiter)
@@ -350,6 +383,22 @@ mod tests {
         assert_eq!(evicted(&crowd), 1, "but not without end");
         let _later = conn_limiter.acquire_at(ip(3), begin + EVICTION_GRACE_PERIOD).unwrap();
         assert_eq!(evicted(&crowd), 2, "and not for long");
+    }
+
+    #[tokio::test]
+    async fn queued_handshakes_start_newest_first_while_earlier_ones_are_unfinished() {
+        let (conn_limiter, mut clients) = (limiter(ListenerLimits::default()), tokio::task::JoinSet::new());
+        for arrival in 0..4 * HANDSHAKES_PER_PASS {
+            let permit = conn_limiter.acquire(ip(1)).unwrap();
+            clients.spawn(async move {
+                permit.wait_in_handshake_queue(std::future::pending::<()>()).await.unwrap();
+                (arrival, permit)
+            });
+        }
+        let started = clients.join_all().await;
+        let (first, oldest_queued, newest) = (0, HANDSHAKES_PER_PASS, started.len() - 1);
+        let position = |client| started.iter().position(|(arrival, _)| *arrival == client);
+        assert!([first, newest, oldest_queued].map(position).is_sorted());
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::inbound::connect_retry::{
     AttemptsFailed, BackendAttemptError, BackendAttempts, BackendFallback, LoadGuard, StopReason,
-    more_from_caller,
+    caller_closed, more_from_caller,
 };
 use crate::inbound::route::{InboundRoute, ProbeHandling, RouteError, route};
 use crate::inbound::{self, IncomingTls};
@@ -218,7 +218,7 @@ async fn splice_to_sidecar(
     let client_hello = hello.bytes.rest();
     // Box the future, so that an open connection does not keep the memory for its connect attempts.
     let connecting = Box::pin(attempts.run(
-        |backend, to| try_sidecar(context.mark, backend, to, &stream, client_hello),
+        |backend, to| try_sidecar(context.mark, backend, to, &stream, from, client_hello),
         |backend, to| reprobe_sidecar(context.mark, backend, to, client_hello),
     ));
     let SidecarConnection { far, to, answer, _load } =
@@ -281,9 +281,13 @@ async fn try_sidecar(
     backend: &Backend,
     to: SocketAddr,
     near: &TcpStream,
+    from: SocketAddr,
     hello: &[u8],
 ) -> Result<SidecarConnection, BackendAttemptError> {
     let load = LoadGuard::acquire(backend);
+    let _permit = until(backend.hello_limiter.acquire(from.ip()), caller_closed(near))
+        .await
+        .map_err(BackendAttemptError::Cancelled)?;
     let far = send_hello(to, mark, hello).await?;
     let answer = tokio::select! {
         biased;

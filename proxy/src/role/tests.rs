@@ -46,6 +46,7 @@ mod exits;
 mod failover;
 mod gateway_ports;
 mod local_calls;
+mod overload;
 mod refusals;
 mod requests;
 mod sessions;

@@ -13,7 +13,7 @@ pub(crate) enum RejectReason {
     NoProxyHeader,
     NotClientHello,
     ClientHelloTimeout,
-    /// The client closed before the end of its ClientHello.
+    /// The client closed before the end of its ClientHello, or in the handshake queue.
     ClosedEarly,
     /// The connection broke before the end of the ClientHello.
     Broken,

@@ -76,6 +76,7 @@ impl MeshConfig {
                 load: Arc::default(),
                 health: Arc::default(),
                 preauth: Arc::default(),
+                hello_limiter: Arc::default(),
             };
             return Some((Arc::clone(&self.unlisted), Arc::new(backend)));
         };
