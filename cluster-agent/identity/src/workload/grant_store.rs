@@ -50,6 +50,10 @@ impl WorkloadTokenStore {
 
     /// Redeems a workload token for a proxy's key. Only the first key that presents the token can use it.
     pub async fn redeem(&self, secret: &[u8], key: [u8; 32], client: &ClientConnection) -> RedeemOutcome {
+        // Reject tokens without a valid seal (HMAC) first, so that forged ones get no permit and cost no API request.
+        if matches!(&self.backend, TokenStoreBackend::Secrets(_, ca) if !ca.verify_seal(secret)) {
+            return RedeemOutcome::UNKNOWN_TOKEN;
+        }
         let guard = self.redeem_lock.acquire(client.source()).await;
         let _eviction_guard = client.protect();
         match &self.backend {
@@ -64,8 +68,6 @@ impl WorkloadTokenStore {
                 .await;
                 taken.map_err(|e| e.to_string()).flatten().unwrap_or_else(RedeemOutcome::Failed)
             }
-            // Reject tokens without a valid seal (HMAC) locally, so that forged ones cost no API request.
-            TokenStoreBackend::Secrets(_, ca) if !ca.verify_seal(secret) => RedeemOutcome::UNKNOWN_TOKEN,
             TokenStoreBackend::Secrets(secrets, _) => {
                 let redeemed = secrets.redeem(secret, key, clock::now()).await;
                 redeemed.unwrap_or_else(|error| RedeemOutcome::Failed(error.to_string()))
