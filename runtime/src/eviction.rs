@@ -73,12 +73,12 @@ impl<T> EvictionQueue<T> {
         candidates.max_by_key(|(count, _, id)| (*count, Reverse(*id))).map(|(_, source, id)| (source, id))
     }
 
-    /// Removes the newest connection of the source with the fewest connections: the opposite of [`Self::victim`].
-    pub(crate) fn pop_preferred(&mut self) -> Option<T> {
+    /// Removes the newest connection of the sources with the lowest `rank`, which is computed from their connection counts.
+    pub(crate) fn pop_newest(&mut self, rank: impl Fn(usize) -> usize) -> Option<T> {
         let candidates = self.by_source.iter().filter_map(|(source, connections)| {
             Some((connections.len(), *source, *connections.last_key_value()?.0))
         });
-        let (_, source, id) = candidates.min_by_key(|(count, _, id)| (*count, Reverse(*id)))?;
+        let (_, source, id) = candidates.min_by_key(|(count, _, id)| (rank(*count), Reverse(*id)))?;
         self.remove(source, id)
     }
 }

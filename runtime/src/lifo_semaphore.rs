@@ -1,15 +1,18 @@
 //! A concurrency limit for work whose clients time out and retry.
 //!
 //! Under overload, a FIFO queue serves the clients that are about to time out, so that no work is used. This queue is LIFO:
-//! it serves the client with the most time left, and the others leave before any work is done for them. Source addresses with
-//! fewer waiters come first, so a flood delays only itself. The caller bounds the number of waiters, and their time.
+//! it serves the client with the most time left, and the others leave before any work is done for them.
+//!
+//! Permits go alternately to the source address with the fewest waiters, and to the newest waiter of any source. So a flood
+//! from one address cannot starve the others, and a flood from many addresses cannot starve the clients behind a NAT. The
+//! caller bounds the number of waiters, and their time.
 
 use crate::eviction::EvictionQueue;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
-/// A semaphore that prefers the newest waiter of the source with the fewest waiters. Clones share the permits.
+/// A semaphore that prefers the newest waiter. Clones share the permits.
 #[derive(Debug, Clone)]
 pub struct LifoSemaphore(Arc<Mutex<SemaphoreState>>);
 
@@ -18,6 +21,8 @@ struct SemaphoreState {
     available: usize,
     waiters: EvictionQueue<oneshot::Sender<()>>,
     next_id: u64,
+    /// Whether the next permit goes to the newest waiter of any source.
+    ignores_source: bool,
 }
 
 /// A permit of a [`LifoSemaphore`], which is released when dropped.
@@ -32,7 +37,12 @@ impl LifoSemaphore {
     /// Creates a semaphore with this number of permits.
     #[must_use]
     pub fn new(permits: usize) -> Self {
-        let state = SemaphoreState { available: permits, waiters: EvictionQueue::default(), next_id: 0 };
+        let state = SemaphoreState {
+            available: permits,
+            waiters: EvictionQueue::default(),
+            next_id: 0,
+            ignores_source: false,
+        };
         LifoSemaphore(Arc::new(Mutex::new(state)))
     }
 
@@ -62,9 +72,10 @@ impl SemaphoreState {
 
     fn grant(&mut self) {
         if self.available > 0
-            && let Some(waiter) = self.waiters.pop_preferred()
+            && let Some(waiter) = self.waiters.pop_newest(|count| if self.ignores_source { 0 } else { count })
         {
             self.available -= 1;
+            self.ignores_source = !self.ignores_source;
             // Ignore a send error: the waiter is being cancelled, and its `drop` releases the permit.
             let _ = waiter.send(());
         }
@@ -96,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_newest_waiter_of_the_source_with_the_fewest_comes_first() {
+    async fn permits_alternate_between_the_source_with_the_fewest_waiters_and_the_newest_waiter() {
         let (semaphore, mut clients) = (LifoSemaphore::new(1), JoinSet::new());
         for (arrival, source) in (0..).zip([1, 2, 3, 1, 1, 1]) {
             let semaphore = semaphore.clone();
@@ -107,7 +118,7 @@ mod tests {
                 arrival
             });
         }
-        assert_eq!(clients.join_all().await, [0, 2, 1, 5, 4, 3]);
+        assert_eq!(clients.join_all().await, [0, 5, 2, 4, 3, 1]);
     }
 
     #[tokio::test(start_paused = true)]
