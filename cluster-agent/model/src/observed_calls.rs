@@ -29,6 +29,9 @@ pub const MAX_OBSERVED_CALLS: usize = 100_000;
 /// The maximum number of entries of one workload. It bounds the time of an insertion.
 pub const MAX_CALLS_PER_WORKLOAD: usize = 10_000;
 
+/// The calls of one workload. They are copied on write.
+pub type SharedRecords = Arc<Vec<Arc<CallRecord>>>;
+
 /// The observed calls by workload. A clone shares the entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ObservedCalls {
@@ -36,8 +39,8 @@ pub struct ObservedCalls {
     /// Each list is sorted by call, and not empty. A map would need twice the memory.
     ///
     /// Each record is allocated separately. Large lists of inline records would fragment the heap as they grow, and a report
-    /// would copy all the records of its workload while a clone is being saved.
-    workloads: BTreeMap<ObservedWorkload, Arc<Vec<Arc<CallRecord>>>>,
+    /// would copy all the records of its workload while a query reads a clone.
+    workloads: BTreeMap<ObservedWorkload, SharedRecords>,
     identities: Arc<IdentityInterner>,
     /// When calls of a workload were last dropped. `None` stands for any workload.
     overflows: BTreeMap<Option<WorkloadIdentity>, Millis>,
@@ -66,6 +69,12 @@ impl ObservedCalls {
     /// The workloads and their calls, both sorted.
     pub fn workloads(&self) -> impl Iterator<Item = (&ObservedWorkload, &[Arc<CallRecord>])> {
         self.workloads.iter().map(|(workload, records)| (workload, records.as_slice()))
+    }
+
+    /// A snapshot of one workload's calls; empty if it has none.
+    #[must_use]
+    pub fn calls_of(&self, workload: &ObservedWorkload) -> SharedRecords {
+        self.workloads.get(workload).cloned().unwrap_or_default()
     }
 
     /// Adds a call, or extends the time in which it was seen.

@@ -111,7 +111,8 @@ impl ProxyStatsCollector {
         if !has_expired && !has_changed {
             return Ok(());
         }
-        file::write_parts(path, self.observed_calls().encode(), FileAccess::Private)
+        let parts = self.calls().list.encode(|workload| self.calls().list.calls_of(workload));
+        file::write_parts(path, parts, FileAccess::Private)
             .inspect_err(|_| self.calls().has_unsaved_changes = true)
     }
 }

@@ -1,6 +1,6 @@
 //! The format of `observed-calls.pb`. Each workload is a message of its own, so that the whole list is never held as messages.
 
-use super::{CallRecord, ObservedCalls, ObservedWorkload};
+use super::{CallRecord, ObservedCalls, ObservedWorkload, SharedRecords};
 use crate::index::WorkloadIdentity;
 use crate::index::policy::PodLabels;
 use prost::Message;
@@ -14,7 +14,13 @@ const FORMAT_VERSION: u32 = 1;
 
 impl ObservedCalls {
     /// The content of the file, one message at a time.
-    pub fn encode(&self) -> impl Iterator<Item = Vec<u8>> {
+    ///
+    /// The iterator holds no calls, and gets those of one workload at a time from `calls_of`. With a snapshot of all
+    /// workloads, every record that is updated during a slow write would be copied.
+    pub fn encode<F>(&self, calls_of: F) -> impl Iterator<Item = Vec<u8>> + use<F>
+    where
+        F: Fn(&ObservedWorkload) -> SharedRecords,
+    {
         let overflows = self.overflows.iter().map(|(workload, last)| wire::CallOverflow {
             workload: workload.as_ref().map(|workload| wire::Workload {
                 namespace: workload.namespace.to_string(),
@@ -28,7 +34,9 @@ impl ObservedCalls {
             workloads: self.workloads.len() as u64,
             overflows: overflows.collect(),
         };
-        let workloads = self.workloads().map(|(workload, records)| {
+        let workloads = Vec::from_iter(self.workloads.keys().cloned());
+        let workloads = workloads.into_iter().map(move |workload| {
+            let records = calls_of(&workload);
             let message = wire::WorkloadCalls {
                 namespace: workload.namespace.to_string(),
                 service_account: workload.account.as_ref().map(ToString::to_string),

@@ -83,7 +83,7 @@ fn a_sidecar_reports_only_for_its_own_workload_also_after_its_pod_is_deleted() {
     ];
     assert_eq!(entries(&list), expected.map(|call| (workload("cart", "cart"), call)));
     assert_eq!(blind_spots(&list, &index), ["Overflow shop/cart", "Unmeshed shop/cart"]);
-    let bytes = Vec::from_iter(list.encode()).concat();
+    let bytes = Vec::from_iter(list.encode(|workload| list.calls_of(workload))).concat();
     assert_eq!(ObservedCalls::decode(&bytes), Ok(list));
 }
 
@@ -178,11 +178,22 @@ fn long_identities_count_against_the_memory_limit_and_their_own_account() {
 }
 
 #[test]
+fn a_workload_that_is_removed_during_a_save_leaves_a_valid_file() {
+    let mut before = ObservedCalls::new(NOW);
+    before.record(&workload("cart", "cart"), host(1, 1));
+    before.record(&workload("web", "web"), host(1, 2));
+    let mut after = before.clone();
+    assert!(after.expire(Millis(2 + OBSERVED_CALL_TTL_MS)));
+    let bytes = Vec::from_iter(before.encode(|workload| after.calls_of(workload))).concat();
+    assert_eq!(ObservedCalls::decode(&bytes), Ok(after));
+}
+
+#[test]
 fn a_truncated_file_or_another_version_is_refused() {
     let mut list = ObservedCalls::new(NOW);
     list.record(&workload("cart", "cart"), CallRecord::new(from_web(), None, NOW));
     list.record(&workload("web", "web"), host(1, 2));
-    let mut bytes = Vec::from_iter(list.encode()).concat();
+    let mut bytes = Vec::from_iter(list.encode(|workload| list.calls_of(workload))).concat();
     assert_eq!(ObservedCalls::decode(&bytes), Ok(list));
     assert!((0..bytes.len()).all(|length| ObservedCalls::decode(&bytes[..length]).is_err()));
     bytes[2] += 1;
