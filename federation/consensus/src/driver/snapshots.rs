@@ -9,6 +9,9 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+/// A snapshot gets a third of another thread's CPU share, so that it delays reconnecting agents less. Linux applies it to one thread.
+const SNAPSHOT_NICE_INCREMENT: i32 = 5;
+
 /// An iterator over a snapshot's records. The snapshot is complete only if it yields no error.
 pub type SnapshotRecords = Box<dyn Iterator<Item = Result<KeyValueRecord, SnapshotError>>>;
 
@@ -86,6 +89,12 @@ impl SnapshotStore for FileSnapshotStore {
 
     fn spawn_background(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError> {
         let thread = std::thread::Builder::new().name("snapshot".into());
+        let job = move || {
+            if let Err(error) = rustix::process::nice(SNAPSHOT_NICE_INCREMENT) {
+                tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
+            }
+            job();
+        };
         thread.spawn(job).map(drop).map_err(snapshot::io_error("start a thread for a", &self.dir))
     }
 }
