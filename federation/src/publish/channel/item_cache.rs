@@ -57,10 +57,11 @@ impl<'a> EncodingBatch<'a> {
     }
 }
 
-/// The encoded view items in use, keyed by digest, so that views share one copy of each.
+/// The encoded view items in use, so that views share one copy of each, and it is hashed only once.
 #[derive(Debug)]
 pub struct EncodingInterner {
-    known: HashMap<ViewItemDigest, Weak<EncodedViewItem>>,
+    /// Keyed by the CRC of the bytes. After a collision, only the newer item is shared.
+    known: HashMap<u32, Weak<EncodedViewItem>>,
     sweep_at: usize,
 }
 
@@ -74,16 +75,19 @@ impl EncodingInterner {
     /// Returns the shared encoding of an item.
     pub fn of(&mut self, item: &ViewItem) -> Arc<EncodedViewItem> {
         let bytes = Bytes::from(item.encode());
-        let digest = sealane_proto::digest::encoded_view_item(&bytes);
-        if let Some(cached) = self.known.get(&digest).and_then(Weak::upgrade) {
+        let crc = crc32c::crc32c(&bytes);
+        if let Some(cached) =
+            self.known.get(&crc).and_then(Weak::upgrade).filter(|cached| cached.bytes == bytes)
+        {
             return cached;
         }
+        let digest = sealane_proto::digest::encoded_view_item(&bytes);
         let new = Arc::new(EncodedViewItem { bytes, digest });
         if self.known.len() >= self.sweep_at {
             self.known.retain(|_, encoded| encoded.strong_count() > 0);
             self.sweep_at = MIN_SWEEP_SIZE.max(2 * self.known.len());
         }
-        self.known.insert(digest, Arc::downgrade(&new));
+        self.known.insert(crc, Arc::downgrade(&new));
         new
     }
 
