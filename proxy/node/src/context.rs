@@ -7,9 +7,8 @@ use crate::kernel_modules::MissingModules;
 use crate::sandbox::SandboxFinder;
 use crate::sock_diag::NodeSockets;
 use sealane_proto::agent::v1::{WorkerReport, WorkerState};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 #[derive(Debug)]
 pub(crate) struct NodeContext {
@@ -19,8 +18,6 @@ pub(crate) struct NodeContext {
     pub(crate) missing_modules: MissingModules,
     pub(crate) handover: Handover,
     pub(crate) imports: ImportStore,
-    /// A worker needs one of these permits to start.
-    pub(crate) start_permits: Arc<Semaphore>,
     /// The state of each pod, for the agent.
     pub(crate) report: watch::Sender<WorkerReport>,
     /// Whether another supervisor served a pod when this one took its listeners over.

@@ -19,7 +19,6 @@ mod pod_files;
 mod preflight;
 mod sandbox;
 mod sock_diag;
-mod start_limit;
 mod supervisor;
 mod syn_relay;
 #[cfg(test)]

@@ -8,7 +8,6 @@ use crate::imports::ImportStore;
 use crate::kernel_modules::MissingModules;
 use crate::sandbox::{SandboxFinder, mounts};
 use crate::sock_diag::NodeSockets;
-use crate::start_limit::MAX_STARTING_WORKERS;
 use crate::{agent_stream, pod_dir};
 use anyhow::{Context, Result};
 use prost::Message;
@@ -21,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -97,7 +96,6 @@ async fn open(args: SupervisorArgs) -> Result<NodeContext> {
         node_sockets,
         handover: Handover::open(&args.handover_dir)?,
         imports: ImportStore::open(&args.dir)?,
-        start_permits: Arc::new(Semaphore::new(MAX_STARTING_WORKERS)),
         report: watch::Sender::default(),
         has_predecessor: AtomicBool::new(false),
         is_terminating: watch::Sender::new(false),

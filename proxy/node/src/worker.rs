@@ -10,7 +10,6 @@ use crate::handover::PodListeners;
 use crate::netns::NetworkNamespace;
 use crate::pod_dir::worker_uid;
 use crate::sandbox::read_proc;
-use crate::start_limit;
 use crate::syn_relay::SynRelay;
 use crate::workload_api::WorkloadApiSocket;
 use anyhow::{Context, Result};
@@ -116,7 +115,6 @@ impl Worker {
         spec: WorkerSpec<'_>,
         changed: Arc<Notify>,
     ) -> Result<Self> {
-        let permit = Arc::clone(&node.start_permits).acquire_owned().await?;
         let (channel, theirs) = DescriptorChannel::pair()?;
         let mut command = command(node, &spec)?;
         let uid = worker_uid(&spec.pod.uid);
@@ -135,9 +133,6 @@ impl Worker {
         }
         channel.send(&[], &spec.listeners.iter().map(AsFd::as_fd).collect::<Vec<_>>()).await?;
         let shared = Arc::new(WorkerShared::new(changed));
-        let mut phase = shared.phase.subscribe();
-        let started = async move { phase.changed().await };
-        tokio::spawn(start_limit::hold_permit(permit, child.id().unwrap_or_default(), started));
         let task =
             tokio::spawn(supervise(Arc::clone(node), spec.pod.clone(), child, channel, Arc::clone(&shared)));
         let (proxy_flags, state_dir) = (spec.proxy_flags.to_vec(), spec.state_dir);
