@@ -15,6 +15,7 @@
 mod endpoint_discovery;
 pub(crate) mod gateway_port;
 
+use crate::balance::hello_limit;
 use crate::balance::picker::{self, pick_backend};
 use crate::balance::{EjectionState, reprobe};
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
@@ -285,10 +286,11 @@ async fn try_sidecar(
     hello: &[u8],
 ) -> Result<SidecarConnection, BackendAttemptError> {
     let load = LoadGuard::acquire(backend);
-    let _permit = until(backend.hello_limiter.acquire(from.ip()), caller_closed(near))
+    let permit = until(backend.hello_limiter.acquire(from.ip()), caller_closed(near))
         .await
         .map_err(BackendAttemptError::Cancelled)?;
-    let far = send_hello(to, mark, hello).await?;
+    let (far, _permit) = hello_limit::hold_while_connecting(permit, send_hello(to, mark, hello)).await;
+    let far = far?;
     let answer = tokio::select! {
         biased;
         answer = first_answer(&far) => Some(answer.map_err(BackendAttemptError::Broken)?),
