@@ -8,6 +8,7 @@
 //! A proposal is answered when it is applied. It is refused with [`RequestOutcome::NotLeader`] or [`RequestOutcome::Busy`]
 //! only if it was never appended. If leadership is lost after the append, the outcome is reported as unknown.
 
+mod election_backoff;
 mod log_retention;
 mod logger;
 mod read_index;
@@ -18,6 +19,7 @@ use crate::state_machine::FatalReplicaError;
 use crate::store::log::{LogBatch, LogPosition, RaftLog, RaftLogError};
 use crate::wire;
 use bytes::Bytes;
+use election_backoff::ElectionBackoff;
 use log_retention::{CatchUpTracker, FollowerProgress};
 use raft::eraftpb::{
     ConfChangeType, ConfState, Entry, EntryType, HardState, Message, MessageType, SnapshotMetadata,
@@ -218,6 +220,7 @@ pub(crate) struct RaftNode<L: RaftLog> {
     state_records: u64,
     seed: u64,
     draws: u64,
+    election_backoff: ElectionBackoff,
     timeout: usize,
     term_and_role: (u64, StateRole),
     fault: Option<InjectedFault>,
@@ -375,6 +378,7 @@ impl<L: RaftLog> RaftNode<L> {
             state_records: 0,
             seed: seed ^ id.wrapping_mul(0xa24b_aed4_963e_e407),
             draws: 0,
+            election_backoff: ElectionBackoff::default(),
             timeout: 0,
             term_and_role: (0, StateRole::Follower),
             fault,
@@ -448,6 +452,12 @@ impl<L: RaftLog> RaftNode<L> {
 
     fn tick(&mut self) {
         self.ticks += 1;
+        let raft = &mut self.raw.raft;
+        let factor = self.election_backoff.tick(raft.term, raft.leader_id != 0, self.config.election_ticks);
+        if !self.ticks.is_multiple_of(factor.into()) {
+            // This tick counts for heartbeats, but not for elections and the leader's quorum check.
+            raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
+        }
         if self.is_leader() || !self.is_applying_backlog {
             self.raw.tick();
         } else if self.raw.raft.election_elapsed < self.config.election_ticks {

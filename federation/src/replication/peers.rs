@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 
 /// The response header with which `/readyz` says that the server is still starting.
 pub(crate) const STARTING_HEADER: &str = "sealane-starting";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An error creating a channel to another server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
