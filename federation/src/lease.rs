@@ -22,6 +22,8 @@ pub const LEASE_TTL: Duration = Duration::from_secs(5);
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A pause of the lease loop longer than this is a stall, during which heartbeats were missed.
 pub const STALL_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// After a shorter stall, agents have not failed over yet, and their queued heartbeats are too recent to revive a dead cluster.
+const STALE_HEARTBEAT_AGE: Duration = Duration::from_millis(2_500);
 /// How often the lease loop runs, and a follower relays the heartbeats it received.
 const LEASE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// After this long without a heartbeat, a cluster counts as silent when the leader decides whether it is itself cut off.
@@ -63,7 +65,7 @@ struct StallDetector {
 
 impl StallDetector {
     fn late(&self, now: MonotonicTime) -> bool {
-        now.saturating_sub(self.last) > LEASE_TICK_INTERVAL + STALL_DETECTION_TIMEOUT
+        now.saturating_sub(self.last) > LEASE_TICK_INTERVAL + STALE_HEARTBEAT_AGE
     }
 
     /// Records a loop tick. Returns whether the process stalled before it.
@@ -91,6 +93,8 @@ struct LeaseEntry {
     last_heartbeat: Option<MonotonicTime>,
     /// When an agent was last seen to wait, and for which session, if no heartbeat has arrived since.
     waited: Option<(MonotonicTime, SessionId)>,
+    /// How long the lease loop has run since the last heartbeat, without its stalls.
+    observed_silence: Duration,
     /// Whether another agent instance has asked for the session.
     is_contended: bool,
     /// Whether the replicated log records the lease as live.
@@ -201,7 +205,7 @@ impl LeaseTable {
         }
         entry.renewed_at = now;
         entry.last_heartbeat = Some(now);
-        entry.waited = None;
+        (entry.waited, entry.observed_silence) = (None, Duration::ZERO);
         entry.lapsed_at = None;
         entry.confirmed = false;
         entry.revival(now).then_some(LeaseAction::Revive(cluster, session))
@@ -215,8 +219,12 @@ impl LeaseTable {
         let stalled = now.saturating_sub(self.last_tick) > STALL_DETECTION_TIMEOUT;
         self.last_tick = now;
         self.reconcile(now, state);
-        if stalled {
-            self.entries.values_mut().for_each(|k| k.renewed_at = now);
+        for entry in self.entries.values_mut() {
+            entry.observed_silence += LEASE_TICK_INTERVAL;
+            // Repeated stalls must not keep a dead cluster for ever.
+            if stalled && entry.observed_silence < OVERLOAD_LEASE_TTL {
+                entry.renewed_at = now;
+            }
         }
         self.update_self_suspicion(now);
         if self.suspected.is_some() {
@@ -246,6 +254,7 @@ impl LeaseTable {
                 renewed_at: now,
                 last_heartbeat: None,
                 waited,
+                observed_silence: Duration::ZERO,
                 is_contended: false,
                 live,
                 closed: session.closed,

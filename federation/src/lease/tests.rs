@@ -270,6 +270,16 @@ fn a_stalled_loop_and_a_new_leader_grant_a_full_ttl() {
 }
 
 #[test]
+fn a_dead_cluster_loses_its_lease_although_the_leader_keeps_stalling() {
+    let mut bench = LeaseFixture::new(3);
+    let stall_and_run = |_| {
+        bench.now += ms(1_100);
+        bench.run(ms(1_000), &[1, 2])
+    };
+    assert_eq!((0..40).flat_map(stall_and_run).collect::<Vec<_>>(), [lapse(3)]);
+}
+
+#[test]
 fn a_new_session_and_a_removed_cluster_start_afresh() {
     let mut bench = LeaseFixture::new(3);
     bench.run(LEASE_TTL - ms(250), &[1, 2]);
@@ -309,7 +319,7 @@ fn heartbeats_read_after_a_stall_are_ignored() {
         }
     };
     beats(&mut pulse, 250, 5_000);
-    assert!(pulse.accepts_heartbeats(ms(6_250)), "a late beat is no stall yet");
+    assert!(pulse.accepts_heartbeats(ms(7_750)), "the agents of a slow server have not failed over yet");
     // After a process stall, old heartbeats are ignored in either order: if they are read from the socket before the lease
     // loop's next tick, or after it.
     assert!(!pulse.accepts_heartbeats(ms(9_000)));
