@@ -19,7 +19,9 @@ use tonic::transport::Channel;
 
 /// The response header with which `/readyz` says that the server is still starting.
 pub(crate) const STARTING_HEADER: &str = "sealane-starting";
+/// Long enough for a TLS handshake between two servers with little CPU.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const READINESS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error creating a channel to another server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -97,8 +99,8 @@ impl PeerChannels {
         let client = HttpsClient {
             tls: client_config(None, policy, &[ALPN_HTTP1]),
             egress: Egress::default(),
-            connect_timeout: CONNECT_TIMEOUT,
-            response_timeout: CONNECT_TIMEOUT,
+            connect_timeout: READINESS_PROBE_TIMEOUT,
+            response_timeout: READINESS_PROBE_TIMEOUT,
             max_response_bytes: 0,
         };
         let url = format!("https://{}/readyz", record.status_address);
