@@ -124,7 +124,7 @@ impl LeaseEntry {
     /// Whether a live lease has had no heartbeat for a full TTL, and no command for it was proposed within the retry delay.
     fn overdue(&self, now: MonotonicTime) -> bool {
         self.live
-            && now >= self.renewed_at + LEASE_TTL
+            && (now >= self.renewed_at + LEASE_TTL || self.observed_silence > LEASE_TTL)
             && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY)
     }
 
@@ -219,10 +219,11 @@ impl LeaseTable {
         let stalled = now.saturating_sub(self.last_tick) > STALL_DETECTION_TIMEOUT;
         self.last_tick = now;
         self.reconcile(now, state);
+        // Repeated stalls must not keep a dead cluster for ever, and a stall must not end the self-suspicion.
+        let max_silence = if self.suspected.is_some() { LEASE_TTL } else { OVERLOAD_LEASE_TTL };
         for entry in self.entries.values_mut() {
             entry.observed_silence += LEASE_TICK_INTERVAL;
-            // Repeated stalls must not keep a dead cluster for ever.
-            if stalled && entry.observed_silence < OVERLOAD_LEASE_TTL {
+            if stalled && entry.observed_silence < max_silence {
                 entry.renewed_at = now;
             }
         }

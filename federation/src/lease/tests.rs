@@ -153,6 +153,8 @@ fn mass_silence_triggers_self_suspicion_until_heartbeats_return() {
     let mut bench = LeaseFixture::new(3);
     let actions = bench.run(LEASE_TTL * 4, &[1]);
     assert_eq!(actions, [close(2), close(3)], "two of three: suspected, nothing lapses");
+    bench.now += ms(3_500);
+    assert_eq!(bench.run(ms(250), &[1]), [], "a stall changes nothing");
     assert!(bench.leases.suspected().is_some());
     assert_eq!(bench.run(ms(250), &[1, 2]), []);
     assert_eq!(bench.leases.suspected(), None);
@@ -207,7 +209,9 @@ fn the_session_of_a_crashed_agent_is_closed_for_its_waiting_successor() {
     bench.leases.on_waiting(bench.now, cluster, session);
     let agent = Principal::Agent(ClusterName::parse("c3").unwrap());
     bench.apply(Some(agent), Do::OpenSession { cluster, session, instance, uid: None, resume: None });
-    assert_eq!(bench.run(LEASE_TTL, &[1, 2]), [close(3)]);
+    assert_eq!(bench.run(LEASE_TTL - ms(250), &[1, 2]), []);
+    bench.now += ms(1_250);
+    assert_eq!(bench.run(ms(500), &[1, 2]), [close(3)], "a stall does not restart the wait");
 }
 
 #[test]
