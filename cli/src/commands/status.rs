@@ -81,7 +81,11 @@ pub async fn run(mut client: StatusClient, args: StatusArgs, format: OutputForma
     let overview = loop {
         let waits = args.wait.is_some_and(|wait| begin.elapsed() < wait);
         match StatusOverview::fetch(&mut client, worst.is_some()).await {
-            Ok(overview) if !waits || overview.verdict(worst).is_none() => break overview,
+            Ok(overview)
+                if !waits || (overview.verdict(worst).is_none() && overview.status.waiting_agents == 0) =>
+            {
+                break overview;
+            }
             Ok(_) => {}
             Err(error) if waits && is_transient(&error) => {}
             Err(error) => return Err(with_advice(error)),
