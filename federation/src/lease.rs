@@ -35,8 +35,8 @@ const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long an agent counts as alive after it was seen to wait: until it gives up, and then until it has reconnected.
 const WAITING_GRACE_PERIOD: Duration = Duration::from_secs(15);
-/// If this many agents wait, the servers are overloaded, and other agents may not even complete their TLS handshake.
-const OVERLOAD_WAITING_AGENTS: usize = 8;
+/// If this many agents wait or have just reconnected, the servers may be overloaded, so that others cannot even connect.
+const OVERLOAD_RECONNECTING_AGENTS: usize = 8;
 /// How long a lease lasts without a sign of its agent while the servers are overloaded.
 const OVERLOAD_LEASE_TTL: Duration = Duration::from_secs(30);
 
@@ -93,6 +93,8 @@ struct LeaseEntry {
     last_heartbeat: Option<MonotonicTime>,
     /// When an agent was last seen to wait, and for which session, if no heartbeat has arrived since.
     waited: Option<(MonotonicTime, SessionId)>,
+    /// When this session replaced another one.
+    reconnected_at: Option<MonotonicTime>,
     /// How long the lease loop has run since the last heartbeat, without its stalls.
     observed_silence: Duration,
     /// Whether another agent instance has asked for the session.
@@ -250,11 +252,12 @@ impl LeaseTable {
         for cluster in state.clusters.values() {
             let Some(session) = &cluster.session else { continue };
             let live = matches!(cluster.lease, Lease::Live { .. });
-            let new_entry = |waited| LeaseEntry {
+            let new_entry = || LeaseEntry {
                 session: session.id,
                 renewed_at: now,
                 last_heartbeat: None,
-                waited,
+                waited: None,
+                reconnected_at: None,
                 observed_silence: Duration::ZERO,
                 is_contended: false,
                 live,
@@ -263,9 +266,9 @@ impl LeaseTable {
                 proposed: None,
                 confirmed: false,
             };
-            let entry = self.entries.entry(cluster.id).or_insert_with(|| new_entry(None));
+            let entry = self.entries.entry(cluster.id).or_insert_with(new_entry);
             if entry.session != session.id {
-                *entry = new_entry(entry.waited);
+                *entry = LeaseEntry { waited: entry.waited, reconnected_at: Some(now), ..new_entry() };
             }
             (entry.closed, entry.is_contended) = (session.closed, session.refused.is_some());
             if entry.live != live {
@@ -300,8 +303,10 @@ impl LeaseTable {
     }
 
     fn lapses(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
-        let waiting = self.entries.values().filter(|k| k.is_waiting(now)).count();
-        let ttl = if waiting >= OVERLOAD_WAITING_AGENTS { OVERLOAD_LEASE_TTL } else { LEASE_TTL };
+        let has_reconnected =
+            |k: &LeaseEntry| k.reconnected_at.is_some_and(|at| now < at + RECONNECT_GRACE_PERIOD);
+        let reconnecting = self.entries.values().filter(|k| k.is_waiting(now) || has_reconnected(k)).count();
+        let ttl = if reconnecting >= OVERLOAD_RECONNECTING_AGENTS { OVERLOAD_LEASE_TTL } else { LEASE_TTL };
         let outage_ended = self.outage_ended.filter(|ended| now < *ended + RECONNECT_GRACE_PERIOD);
         let may_be_in_backoff = |k: &LeaseEntry| {
             outage_ended

@@ -189,6 +189,15 @@ fn waiting_agents_keep_their_leases_while_a_dead_cluster_loses_its_own() {
 }
 
 #[test]
+fn no_lease_expires_just_after_many_agents_have_reconnected() {
+    let mut bench = LeaseFixture::new(20);
+    (1..=8).for_each(|n| bench.open(n, session(99)));
+    let others: Vec<u64> = (9..=20).collect();
+    assert_eq!(bench.run(RECONNECT_GRACE_PERIOD, &others), []);
+    assert_eq!(bench.run(ms(250), &others).len(), 8);
+}
+
+#[test]
 fn a_wait_prolongs_a_lease_only_for_the_grace_period_and_until_the_next_heartbeat() {
     let mut bench = LeaseFixture::new(5);
     for n in [4, 5] {
