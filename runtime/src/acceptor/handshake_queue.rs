@@ -6,11 +6,11 @@
 
 use super::conn_limit::{ConnectionLimitError, ConnectionPhase, ConnectionSlot};
 use crate::lifo_semaphore::LifoSemaphore;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::ServerConfig;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
@@ -54,12 +54,13 @@ impl HandshakeQueue {
         slot: &ConnectionSlot,
     ) -> Result<TlsStream<TcpStream>, QueuedHandshakeError> {
         let accepted_at = Instant::now();
-        timeout(self.timeout, wait_for_live_client(&stream)).await??;
+        timeout(self.timeout, stream.peek(&mut [0])).await??;
         let time_left = self.timeout.saturating_sub(accepted_at.elapsed());
         let permit = timeout(self.timeout, self.permits.acquire(slot.client().source())).await;
         let permit = permit.map_err(|_| QueuedHandshakeError::QueueTimeout)?;
-        // This returns at once, because nothing has been read.
-        wait_for_live_client(&stream).await?;
+        if is_closed_by_client(&stream) {
+            return Err(QueuedHandshakeError::ClientClosed);
+        }
         slot.promote(ConnectionPhase::Handshake)?;
         let release = async move {
             tokio::task::yield_now().await;
@@ -72,10 +73,9 @@ impl HandshakeQueue {
     }
 }
 
-/// Waits until the stream is readable. Fails if the client has closed it, even if its ClientHello is still unread.
-async fn wait_for_live_client(stream: &TcpStream) -> Result<(), QueuedHandshakeError> {
-    if stream.ready(Interest::READABLE).await?.is_read_closed() {
-        return Err(QueuedHandshakeError::ClientClosed);
-    }
-    Ok(())
+/// Whether the client has closed the stream, even if its ClientHello is still unread. This asks the kernel, because tokio's
+/// readiness of a new stream is only a guess.
+fn is_closed_by_client(stream: &TcpStream) -> bool {
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut [PollFd::new(stream, PollFlags::RDHUP)], Some(&no_wait)).is_ok_and(|ready| ready > 0)
 }
