@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # The image of Sealane, for those who build with a container engine:
 #
-#   docker build --tag sealane:0.4.0 .
+#   docker build --tag sealane:0.5.0 .
 #
 # Without one, and with the same digest for the same binary every time:
 #

@@ -9,7 +9,7 @@ use std::process::Command;
 const CHART_PARTS: [&str; 5] = ["Chart.yaml", "values.yaml", "values.schema.json", "templates", "files"];
 
 /// The build-time environment variable with the default container image of the embedded Helm charts, such as
-/// `registry.example.org/sealane:0.4.0`. `./release --registry` sets it.
+/// `registry.example.org/sealane:0.5.0`. `./release --registry` sets it.
 const IMAGE_ENV_VAR: &str = "SEALANE_RELEASE_IMAGE";
 
 fn main() -> Result<(), Box<dyn Error>> {

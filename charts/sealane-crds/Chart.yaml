@@ -3,8 +3,8 @@ name: sealane-crds
 description: The CustomResourceDefinitions that Sealane uses.
 type: application
 # The charts and the product have one version: `version` and `appVersion` change together.
-version: 0.4.0
-appVersion: 0.4.0
+version: 0.5.0
+appVersion: 0.5.0
 kubeVersion: ">=1.31.0-0"
 annotations:
   licenses: Apache-2.0

@@ -21,7 +21,7 @@ spec:
   containers:
     - name: recover
       # The image that the servers have.
-      image: sealane:0.4.0
+      image: sealane:0.5.0
       args: [federation, recover, --dir=/var/lib/sealane/server, --force-new-cluster]
       securityContext:
         allowPrivilegeEscalation: false

@@ -199,7 +199,7 @@ variable "charts" {
 
   validation {
     condition     = var.charts == null || can(regex("^[0-9]+\\.[0-9]+\\.[0-9]+([-+][-+.0-9A-Za-z]+)?$", var.charts.version))
-    error_message = "charts.version is one version, such as 0.4.0, and no range: what is installed must not change by itself."
+    error_message = "charts.version is one version, such as 0.5.0, and no range: what is installed must not change by itself."
   }
 }
 

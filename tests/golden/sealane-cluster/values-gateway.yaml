@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 description: Sealane's agent and gateway; without them a cluster imports and exports nothing new.
 value: 100000000
 globalDefault: false
@@ -31,8 +31,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -63,8 +63,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -94,8 +94,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   maxUnavailable: 1
   # An unready pod must not block a node drain.
@@ -119,8 +119,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   # A single replica may be evicted, so that it does not block a node drain.
   maxUnavailable: 1
@@ -144,8 +144,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 # Gateways have no API server permissions. Their pods get a token that only the agent accepts.
 automountServiceAccountToken: false
 
@@ -162,8 +162,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 # The pod spec requests its token explicitly.
 automountServiceAccountToken: false
 
@@ -181,8 +181,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 
 ---
 # Source: sealane-cluster/templates/rbac.yaml
@@ -198,8 +198,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 rules:
   # Source: the locality and identity of endpoints.
   - apiGroups: [""]
@@ -303,8 +303,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [multicluster.x-k8s.io]
@@ -326,8 +326,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
@@ -345,8 +345,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 rules:
   # Lease: leader election. resourceNames cannot restrict create.
   - apiGroups: [coordination.k8s.io]
@@ -402,8 +402,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
@@ -422,8 +422,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   type: ClusterIP
   ipFamilyPolicy: SingleStack
@@ -448,8 +448,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -476,8 +476,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   type: ClusterIP
   ipFamilyPolicy: SingleStack
@@ -502,8 +502,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   type: NodePort
   ipFamilyPolicy: SingleStack
@@ -532,8 +532,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   replicas: 2
   strategy:
@@ -555,8 +555,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-cluster-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-cluster-0.5.0
         # The shortest value among the gateways limits how long callers keep a session through them.
         sealane.dev/drain-seconds: "30"
     spec:
@@ -575,7 +575,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: gateway
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - proxy
@@ -666,8 +666,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   replicas: 1
   serviceName: sealane-agent-pods
@@ -686,8 +686,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-cluster-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-cluster-0.5.0
     spec:
       serviceAccountName: sealane-agent
       automountServiceAccountToken: true
@@ -704,7 +704,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: agent
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - agent
@@ -812,8 +812,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -873,8 +873,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   policyName: sealane-node
   validationActions: [Deny]

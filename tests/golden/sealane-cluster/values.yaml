@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 description: Sealane's agent and gateway; without them a cluster imports and exports nothing new.
 value: 100000000
 globalDefault: false
@@ -31,8 +31,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -63,8 +63,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   maxUnavailable: 1
   # An unready pod must not block a node drain.
@@ -88,8 +88,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 # The pod spec requests its token explicitly.
 automountServiceAccountToken: false
 
@@ -107,8 +107,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 
 ---
 # Source: sealane-cluster/templates/rbac.yaml
@@ -124,8 +124,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 rules:
   # Source: the locality and identity of endpoints.
   - apiGroups: [""]
@@ -229,8 +229,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [multicluster.x-k8s.io]
@@ -252,8 +252,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
@@ -271,8 +271,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 rules:
   # Lease: leader election. resourceNames cannot restrict create.
   - apiGroups: [coordination.k8s.io]
@@ -328,8 +328,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
@@ -348,8 +348,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   type: ClusterIP
   ipFamilyPolicy: SingleStack
@@ -374,8 +374,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -402,8 +402,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   type: ClusterIP
   ipFamilyPolicy: SingleStack
@@ -428,8 +428,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   replicas: 1
   serviceName: sealane-agent-pods
@@ -448,8 +448,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-cluster-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-cluster-0.5.0
     spec:
       serviceAccountName: sealane-agent
       automountServiceAccountToken: true
@@ -466,7 +466,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: agent
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - agent
@@ -573,8 +573,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -634,8 +634,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-cluster-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-cluster-0.5.0
 spec:
   policyName: sealane-node
   validationActions: [Deny]

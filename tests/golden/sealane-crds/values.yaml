@@ -11,8 +11,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane-crds
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-crds-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-crds-0.5.0
   annotations:
     argocd.argoproj.io/hook: PreSync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane-crds
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-crds-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-crds-0.5.0
   annotations:
     argocd.argoproj.io/hook: PreSync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
@@ -50,8 +50,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: accesspolicies.sealane.dev
     spec:
       group: sealane.dev
@@ -1442,8 +1442,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: admissions.sealane.dev
     spec:
       group: sealane.dev
@@ -1657,8 +1657,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: clusterproperties.about.k8s.io
     spec:
       group: about.k8s.io
@@ -1764,8 +1764,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: egresspolicies.sealane.dev
     spec:
       group: sealane.dev
@@ -2094,8 +2094,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: foreignmeshes.sealane.dev
     spec:
       group: sealane.dev
@@ -2268,8 +2268,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: foreignservices.sealane.dev
     spec:
       group: sealane.dev
@@ -2465,8 +2465,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
         multicluster.x-k8s.io/crd-schema-revision: "0"
         multicluster.x-k8s.io/release-version: v0.5.2
       name: serviceexports.multicluster.x-k8s.io
@@ -2691,8 +2691,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
         multicluster.x-k8s.io/crd-schema-revision: "0"
         multicluster.x-k8s.io/release-version: v0.5.2
       name: serviceimports.multicluster.x-k8s.io
@@ -3083,8 +3083,8 @@ data:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
       name: trafficpolicies.sealane.dev
     spec:
       group: sealane.dev
@@ -3566,8 +3566,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane-crds
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-crds-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-crds-0.5.0
   annotations:
     argocd.argoproj.io/hook: PreSync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
@@ -3601,8 +3601,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane-crds
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-crds-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-crds-0.5.0
   annotations:
     argocd.argoproj.io/hook: PreSync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
@@ -3623,8 +3623,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane-crds
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-crds-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-crds-0.5.0
   annotations:
     argocd.argoproj.io/hook: PreSync
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
@@ -3640,8 +3640,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane-crds
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-crds-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-crds-0.5.0
     spec:
       restartPolicy: Never
       serviceAccountName: sealane-crds
@@ -3656,7 +3656,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: crds
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - kubernetes

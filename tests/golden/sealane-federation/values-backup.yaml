@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 description: The servers of a Sealane federation; without a majority of them clusters learn nothing new of each other.
 value: 100000000
 globalDefault: false
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -57,8 +57,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   # With one server unavailable, three or five servers keep a majority.
   maxUnavailable: 1
@@ -81,8 +81,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/sealane-backup
 automountServiceAccountToken: false
@@ -100,8 +100,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/sealane-backup
 automountServiceAccountToken: false
@@ -120,8 +120,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 type: Opaque
 
 ---
@@ -141,8 +141,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
   annotations:
     # Neither an uninstall nor a tool that prunes may delete it.
     helm.sh/resource-policy: keep
@@ -164,8 +164,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 rules:
   # `sealane kubernetes enter`: reads the Secret; the founding server updates it at the resourceVersion that it read.
   - apiGroups: [""]
@@ -198,8 +198,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-federation}
 subjects:
   - {kind: ServiceAccount, name: sealane-federation, namespace: sealane-system}
@@ -218,8 +218,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -246,8 +246,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   type: ClusterIP
   ipFamilyPolicy: SingleStack
@@ -271,8 +271,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   replicas: 3
   serviceName: sealane-federation
@@ -291,8 +291,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-federation-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-federation-0.5.0
     spec:
       serviceAccountName: sealane-federation
       automountServiceAccountToken: false
@@ -311,7 +311,7 @@ spec:
         # Founds the federation (once, on the first server only), or joins the one in the Secret. A server that has its data
         # skips this. Then it writes administrator credentials for `kubectl exec`.
         - name: enter
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - kubernetes
@@ -346,7 +346,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: server
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - federation
@@ -396,7 +396,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
         # Active only while this server is the leader: reconciles Admissions, and renews the backup credentials.
         - name: attend
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - kubernetes
@@ -488,8 +488,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   schedule: "17 */6 * * *"
   timeZone: Etc/UTC
@@ -505,8 +505,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-federation-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-federation-0.5.0
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3600
@@ -518,8 +518,8 @@ spec:
             app.kubernetes.io/managed-by: Helm
             app.kubernetes.io/name: sealane
             app.kubernetes.io/part-of: sealane
-            app.kubernetes.io/version: 0.4.0
-            helm.sh/chart: sealane-federation-0.4.0
+            app.kubernetes.io/version: 0.5.0
+            helm.sh/chart: sealane-federation-0.5.0
         spec:
           restartPolicy: Never
           serviceAccountName: sealane-backup
@@ -534,7 +534,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: sealane:0.4.0
+              image: sealane:0.5.0
               imagePullPolicy: IfNotPresent
               args:
                 - backup

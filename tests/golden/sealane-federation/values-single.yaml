@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 description: The servers of a Sealane federation; without a majority of them clusters learn nothing new of each other.
 value: 100000000
 globalDefault: false
@@ -30,8 +30,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -57,8 +57,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   # With one server unavailable, three or five servers keep a majority.
   maxUnavailable: 1
@@ -81,8 +81,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 automountServiceAccountToken: false
 
 ---
@@ -102,8 +102,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
   annotations:
     # Neither an uninstall nor a tool that prunes may delete it.
     helm.sh/resource-policy: keep
@@ -125,8 +125,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 rules:
   # `sealane kubernetes enter`: reads the Secret; the founding server updates it at the resourceVersion that it read.
   - apiGroups: [""]
@@ -154,8 +154,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-federation}
 subjects:
   - {kind: ServiceAccount, name: sealane-federation, namespace: sealane-system}
@@ -174,8 +174,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -202,8 +202,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   type: ClusterIP
   ipFamilyPolicy: SingleStack
@@ -228,8 +228,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   type: NodePort
   publishNotReadyAddresses: true
@@ -264,8 +264,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: sealane
     app.kubernetes.io/part-of: sealane
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: sealane-federation-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: sealane-federation-0.5.0
 spec:
   replicas: 1
   serviceName: sealane-federation
@@ -284,8 +284,8 @@ spec:
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/name: sealane
         app.kubernetes.io/part-of: sealane
-        app.kubernetes.io/version: 0.4.0
-        helm.sh/chart: sealane-federation-0.4.0
+        app.kubernetes.io/version: 0.5.0
+        helm.sh/chart: sealane-federation-0.5.0
     spec:
       serviceAccountName: sealane-federation
       automountServiceAccountToken: false
@@ -304,7 +304,7 @@ spec:
         # Founds the federation (once, on the first server only), or joins the one in the Secret. A server that has its data
         # skips this. Then it writes administrator credentials for `kubectl exec`.
         - name: enter
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - kubernetes
@@ -337,7 +337,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: server
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - federation
@@ -387,7 +387,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
         # Active only while this server is the leader: reconciles Admissions, and renews the backup credentials.
         - name: attend
-          image: sealane:0.4.0
+          image: sealane:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - kubernetes

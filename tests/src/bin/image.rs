@@ -14,7 +14,7 @@ use std::path::PathBuf;
                   build --binary target/release/sealane --proxy-binary target/release/sealane-proxy \
                   --out sealane.oci.tar\n  ctr -n k8s.io images import \
                   sealane.oci.tar\n  kind load image-archive sealane.oci.tar --name east\n  skopeo copy \
-                  --preserve-digests oci-archive:sealane.oci.tar docker://registry.example.org/sealane:0.4.0"
+                  --preserve-digests oci-archive:sealane.oci.tar docker://registry.example.org/sealane:0.5.0"
 )]
 struct Cli {
     #[command(subcommand)]
