@@ -25,7 +25,7 @@ jobs:
           fetch-depth: 0 # the released versions are built from the history
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/tools/go.mod
+          go-version-file: tests/third-party/tools/go.mod
           cache: false
       # The differential tests install their programs with micromamba, and with the runner's pip, npm, Maven and apt-get.
       - uses: mamba-org/setup-micromamba@v2
@@ -65,11 +65,11 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/kind/go.mod
+          go-version-file: tests/third-party/kind/go.mod
           cache: false
       - name: Install kind
         run: |
-          go -C tests/kind install tool
+          go -C tests/third-party/kind install tool
           sudo sysctl fs.inotify.max_user_instances=512
       - run: kind-configs/lab up 2 ${{ matrix.layout }}
       - run: kind-configs/lab verify

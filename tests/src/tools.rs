@@ -1,11 +1,8 @@
 //! Third-party tools for tests: Kubernetes, etcd, CoreDNS, Helm, OpenTofu, kind and conformance suites. They
 //! are built once from Go modules, into a cache outside the checkout.
 //!
-//! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
-//! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
-//! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, Flagger `tests/flagger`, the OpenTelemetry
-//! Collector `tests/otelcol`, Argo Rollouts `tests/argo-rollouts`, the go-spiffe workload `tests/spiffe`, SPIRE `tests/spire`,
-//! and cert-manager `tests/cert-manager`.
+//! Invariant: the Go modules in `tests/third-party` pin what is built (go.mod, go.sum and our own Go files), the cache folder is
+//! named by their hash, and each tool is installed atomically.
 
 mod build;
 
@@ -31,25 +28,25 @@ pub struct GoTool {
 /// The Go module that pins a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GoModule {
-    /// The Go module in `tests/tools`.
+    /// The Go module in `tests/third-party/tools`.
     Tools,
-    /// The Go module in `tests/tofu`.
+    /// The Go module in `tests/third-party/tofu`.
     Tofu,
-    /// The Go module in `tests/kind`.
+    /// The Go module in `tests/third-party/kind`.
     Kind,
-    /// The Go module in `tests/gateway-api`.
+    /// The Go module in `tests/third-party/gateway-api`.
     GatewayApi,
-    /// The Go module in `tests/flagger`.
+    /// The Go module in `tests/third-party/flagger`.
     Flagger,
-    /// The Go module in `tests/argo-rollouts`.
+    /// The Go module in `tests/third-party/argo-rollouts`.
     ArgoRollouts,
-    /// The Go module in `tests/otelcol`.
+    /// The Go module in `tests/third-party/otelcol`.
     Collector,
-    /// The Go module in `tests/spiffe`.
+    /// The Go module in `tests/third-party/spiffe`.
     Spiffe,
-    /// The Go module in `tests/spire`.
+    /// The Go module in `tests/third-party/spire`.
     Spire,
-    /// The Go module in `tests/cert-manager`.
+    /// The Go module in `tests/third-party/cert-manager`.
     CertManager,
 }
 
@@ -304,7 +301,7 @@ pub fn cert_manager_crds() -> Result<PathBuf> {
 /// A short hash of the tools' sources.
 ///
 /// # Errors
-/// Fails if the Go module in `tests/tools` has moved since this crate was compiled.
+/// Fails if the Go module in `tests/third-party/tools` has moved since this crate was compiled.
 pub fn version() -> Result<String> {
     hash(&sources(GoModule::Tools))
 }
@@ -340,7 +337,7 @@ fn sources(module: GoModule) -> PathBuf {
         GoModule::Spire => "spire",
         GoModule::CertManager => "cert-manager",
     };
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("third-party").join(folder)
 }
 
 /// The first 12 hexadecimal digits of the hash of a Go module's go.mod, go.sum and Go files.

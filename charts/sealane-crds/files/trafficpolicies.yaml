@@ -1,6 +1,6 @@
 # How calls to one Service or ServiceImport are balanced, retried and limited.
 #
-# The bounds are those of route/src/policy.rs. The agent also checks the rules that compare entries of `clusters`.
+# The bounds are those of lib/route/src/policy.rs. The agent also checks the rules that compare entries of `clusters`.
 #
 # The API server would drop a misspelt field, and the rest would apply. So the schema keeps unknown fields, and a rule rejects
 # them: size() counts every field, has() only known ones.

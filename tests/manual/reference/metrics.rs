@@ -100,7 +100,7 @@ pub(super) fn page(files: &[SourceFile]) -> Result<Vec<String>> {
 /// A program's metrics, sorted by name.
 fn collect(program: &Program, files: &[SourceFile]) -> Result<Vec<Metric>> {
     let is_own = |file: &&SourceFile| {
-        [program.directory, "runtime/"].iter().any(|directory| file.path.starts_with(directory))
+        [program.directory, "lib/runtime/"].iter().any(|directory| file.path.starts_with(directory))
             && file.path.ends_with(".rs")
     };
     let mut metrics = registered::collect(&files.iter().filter(is_own).collect::<Vec<_>>(), program.prefix)?;

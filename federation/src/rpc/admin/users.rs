@@ -1,4 +1,4 @@
-//! Issues, lists and revokes the certificates of users. `core/src/apply/users.rs` has the rules.
+//! Issues, lists and revokes the certificates of users. `lib/core/src/apply/users.rs` has the rules.
 //!
 //! Invariant: a certificate is signed only after the log has recorded it. [`may_skip_record`] has the exceptions.
 

@@ -42,7 +42,7 @@ pub(super) fn collect(root: &Path) -> Result<Interfaces> {
             }
             [.., name] if name.ends_with(".proto") => found.extend(grpc_methods(text)),
             [.., name] if name.ends_with(".md") => documented.extend(labels(text)),
-            [program, .., name] if name.ends_with(".rs") => {
+            ["lib", program, .., name] | [program, .., name] if name.ends_with(".rs") => {
                 used.extend(labels(text));
                 found.extend(
                     registered_metrics(text).map(|name| format!("registered-metric {program} {name}")),
