@@ -4,6 +4,24 @@
 //! lane health, and the state machines of the uplink and the view. Most of it is in [`sealane_agent_model`]. Loops
 //! around it do the I/O, and `app` wires them together. The agent always dials the federation servers, never the
 //! reverse. While they are unreachable it keeps serving the last view, even across restarts.
+//!
+//! - `app`, `args`: wiring, startup and shutdown; the command line.
+//! - `uplink`: the two streams to the servers: it sends the catalog and receives the view; `uplink::config_changes` reports
+//!   changes of routes and policies.
+//! - `proxy_api`: the gRPC API that sends proxies their configuration, and the local addresses that each has subscribed to.
+//! - `dns`: a thin DNS server around a zone, which is a pure value made from the view.
+//! - `health`: health checks of gateways, sidecars and peer clusters; after a start, `health::proxy_reconnect` delays new
+//!   Services until the proxies are back.
+//! - `foreign_bundles`: fetches and stores the bundles of foreign meshes.
+//! - `token_keys`: fetches and stores the keys of token issuers, and sends each proxy those that its policies name.
+//! - `node_mode`: sends each supervisor its node's pods and the imports, and records their workers in a pod condition, and
+//!   missing ones in Events.
+//! - `config_findings`: keeps the findings about AccessPolicies and EgressPolicies up to date, and selects the findings for
+//!   the summary.
+//! - `ingress_findings`: derives findings from the Gateways' conditions, certificates and connected proxies.
+//! - `route_queries`: answers `sealane wait`, `explain` and `what-if` about routes, URLs and outside hosts.
+//! - `connection_stats`: sums up the proxies' connection statistics, and saves their observed calls.
+//! - `status`: the status document, the admin endpoint and metrics.
 
 mod app;
 pub mod args;

@@ -1,5 +1,12 @@
 //! Converts the configuration of Istio, Linkerd, SMI and Consul to Gateway API routes and Sealane's policies.
 //!
+//! `istio`, `linkerd`, `smi` and `consul` read objects through the cursor `field`, which records what was read. `routes`
+//! turns ordered rules into HTTPRoutes, and `access` builds AccessPolicies. Istio's authorization policies are converted
+//! together, as sets of calls (`istio::call_set`), because negated fields and `CUSTOM` change the other rules of the same
+//! pods. DestinationRules are resolved after the routes, because Istio applies the backend's settings, and Sealane those of
+//! the dialled Service. `egress` builds EgressPolicies from the allowlists that `istio::egress` and `linkerd::egress`
+//! compute for each group of pods.
+//!
 //! Invariants: every field of a converted object is either read or reported. A policy allows no caller or destination that its source
 //! refuses, unless a finding says so. Every object of the result passes `sealane validate`. There is no I/O.
 

@@ -1,5 +1,13 @@
 //! Translates Gateway API objects into the configuration of each Gateway's proxies, and into the objects' status.
 //!
+//! - `inputs`, `output`, `translator`: turn Gateway API objects into each Gateway's configuration and each object's status,
+//!   without I/O.
+//! - `objects`, `spec`, `parameters`, `label_selector`: parse the objects, with an API server's defaults.
+//! - `gateway`, `listener`, `conflicts`, `references`: resolve a Gateway's listeners, ListenerSets, certificates and
+//!   grants.
+//! - `resolved_route`, `route_cache`, `attachment`: attach routes, and rebuild only the virtual hosts that changed.
+//! - `backend_tls`, `reason`, `features`: BackendTLSPolicies; the reasons of conditions; the supported features.
+//!
 //! Invariant: no I/O, clock or randomness. A private key is only in the result of the Gateways that may use it.
 
 mod attachment;

@@ -1,4 +1,7 @@
 //! The agent's Kubernetes client, with Events, token reviews and leader election.
+//!
+//! Invariant: only the holder of the Lease writes to the API server, and it stops early enough for its last write to end
+//! before the Lease does. Any replica writes what only it hears: Events, its report, and the conditions of workers.
 
 mod client;
 mod error_text;

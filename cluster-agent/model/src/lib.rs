@@ -2,6 +2,27 @@
 //! peers) received from the servers, and the proxy configuration and desired objects derived from them.
 //!
 //! It has no async code and no network I/O. Only `view`, `ip_allocator` and `mesh::announced` use files.
+//!
+//! - `index`: each Kubernetes object, reduced to the fields that matter; `index::policy::invalid` decides whether an
+//!   invalid policy may hold a deny.
+//! - `catalog`: what the cluster exports; `catalog::exit` exports outside hosts (ADR 54).
+//! - `view`: the cached view, saved to disk.
+//! - `desired`: the objects that should exist in the cluster.
+//! - `proxy_config`, `sent_routes`: the proxies' configuration; the routes that each proxy gets with it.
+//! - `ingress`: runs the translation of Gateways, and computes each ingress proxy's deltas; its objects (`index::ingress`)
+//!   stay out of the catalog.
+//! - `observed_calls`: who called whom in the last 30 days, with eviction and blind spots (ADR 55).
+//! - `config_journal`: the latest changes of routes and policies, for the history.
+//! - `import_index`: the imports by address, for workers that look them up.
+//! - `foreign`: which ForeignMeshes and ForeignServices take effect, and which roots are trusted (ADR 34).
+//! - `mesh`: which pods are meshed (ADR 27); the answers to their lookups of local addresses.
+//! - `routing`: the routes and the TrafficPolicy of each caller, the federation-wide ones among them, and their conditions
+//!   and findings.
+//! - `access_findings`: the findings about AccessPolicies, from their rules and conditions.
+//! - `egress_status`: the conditions and findings of EgressPolicies, which `index::policy::egress` parses and selects.
+//! - `token_keys`, `authorizer_status`: the conditions `KeysReady` and `AuthorizerReady`.
+//! - `lanes`, `gateway_state`: reachability of other clusters; health of this cluster's gateways.
+//! - `ip_allocator`, `gateway_ports`: allocate virtual IP addresses and gateway ports to imports.
 
 pub mod access_findings;
 pub mod authorizer_status;

@@ -1,6 +1,11 @@
 //! The sinks that write the desired state: to a directory of files, or to the cluster's API server.
 //!
 //! Both take the objects from [`sealane_agent_model::desired`], and differ in how they shape and write them.
+//!
+//! `files` writes the desired state as YAML files. `kubernetes` reconciles it as Kubernetes objects: `kubernetes::plan`
+//! decides, and `kubernetes::reconciler` is the loop. `kubernetes::ingress` creates the ServiceAccount, Deployment and
+//! Service of each Gateway. `kubernetes::status_writer` writes the status of routes and Gateways, which other controllers
+//! write too.
 
 pub mod files;
 mod ingress_changes;

@@ -1,6 +1,12 @@
 //! The sources from which the agent reads its cluster's objects.
 //!
 //! A source sends [`SourceEvent`]s into a bounded channel. Their meaning is the same for every kind of source.
+//!
+//! `manifests` reads a directory of YAML. `kubernetes` lists and watches each kind of object (ADR 26), and feeds all
+//! streams into one synchronous cache.
+//!
+//! Invariant: an object that the agent cannot read still counts as present. It is gone only when a DELETE event or a
+//! complete list says so. No private key is in an error or in the backup of a manifest.
 
 pub mod kubernetes;
 pub mod manifests;

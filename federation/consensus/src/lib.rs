@@ -6,6 +6,10 @@
 //! - [`driver`] is the raft loop, on its own thread. Its header states the ordering invariant.
 //! - [`transport`] sends messages to peers and may lose them.
 //! - [`wire`] converts raft's messages to ours and back. Raft's types appear only here and in the log store.
+//! - `store`: the data on disk: `store::log` is the source of truth, `store::snapshot` files replace the deleted part of
+//!   the log, and `store::image` (sled) only speeds up the restart of a small state, and may be deleted.
+//! - `open`, `restore`, `recover`: start from existing storage, from a backup, or from one surviving disk.
+//! - `sim`, `fault_injection`: the interface of the simulator, and the deliberate defects that it must catch.
 
 pub mod error;
 pub mod open;

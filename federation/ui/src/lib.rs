@@ -1,5 +1,10 @@
 //! The web UI: HTML pages rendered on the server from status API responses.
 //!
+//! `pages` has a module for each page. `layout` and `components` are their shared HTML, `chart` draws time series, and
+//! `health` decides the state of a service on every page. The service graph has three steps in `pages::graph`: `model`,
+//! `layout` and `svg`. The scripts in `assets/` add live updates, zoom and a chart cursor (ADR 50). `problem_docs` embeds
+//! the manual's page of problem codes, which `sealane problem` prints too.
+//!
 //! Invariant: the UI is read-only; for a change, a page shows a command to copy. Every view has a URL and works without
 //! JavaScript; scripts add live updates, zoom and a cursor. No external resources are loaded. User input stays
 //! text: control characters in API responses are escaped first, and the templates escape HTML.

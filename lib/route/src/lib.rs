@@ -3,6 +3,14 @@
 //! [`object`] parses each object. [`compile`] merges the objects of one Service or import into a [`table::Routing`].
 //! [`matcher`] finds the rule for a request. The agent compiles, and the proxy matches.
 //!
+//! - `access`: the one model of access rules: the `AccessTable` of a pod decides about its connections and requests, with
+//!   deny, token and authorizer rules (ADR 44).
+//! - `egress`: the `EgressTable` of a pod decides about its connections to addresses outside the cluster.
+//! - `redact`: hides the secret values of a `spec`, and describes the difference between two versions.
+//! - `findings`, `describe`: find shadowed rules, unusable backends and settings without effect in a compiled table;
+//!   describe objects in words.
+//! - `priority`: divides traffic between clusters by priority, weight and spill-over.
+//!
 //! Invariant: no I/O, clock or randomness.
 
 pub mod access;

@@ -2,6 +2,11 @@
 //!
 //! All ticks count from the machine's boot, so those whose periods are multiples of each other fire together, also in different
 //! processes. The proxies of a node then run the same code one after another, with warm CPU caches.
+//!
+//! An idle proxy has two events every 5 s. One is the agent's ping: the proxy sends a keepalive of its own only if that
+//! ping is overdue (`grpc::passive_channel`). The other is a tick of this timer, which runs the periodic jobs: a worker's
+//! heartbeat, the stats report, and the checks of revocations, subscriptions, certificates and roots. Give a new periodic
+//! job a period that is a multiple of 5 s, or arm its timer only while it has work.
 
 mod timerfd;
 

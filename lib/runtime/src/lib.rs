@@ -1,6 +1,21 @@
 //! Runtime support for all Sealane programs: TLS listeners and their limits, gRPC and HTTPS clients, egress through
 //! forward proxies, backoff, rate limiters, files and error texts.
 //!
+//! - `acceptor`: the TLS listener, its connection limits and its handshake queue, under every gRPC and HTTPS service.
+//! - `lifo_semaphore`: the concurrency limit for work whose clients time out and retry (ADR 57).
+//! - `grpc`, `https`, `bundle_endpoint`: servers and clients.
+//! - `egress`, `happy_eyeballs`: outbound connections, direct or through an HTTP proxy (ADR 25); the DNS cache; failover
+//!   between the addresses of a name.
+//! - `tls_dial`, `key_exchange`: every TLS dial between components, with the fallback from post-quantum key exchange
+//!   (ADR 61); its option, metrics and warnings.
+//! - `backoff`, `hedge`, `rate_limit`, `eviction`: the shared backoff, hedged attempts (ADR 24), rate limiters, and the
+//!   eviction order of connection limiters.
+//! - `file`, `key_file`, `write_throttle`: atomic file writes, private key files, and the limit on time spent writing.
+//! - `aligned_timer`: periodic timers that fire together in all processes of a machine, so that an idle process wakes up
+//!   less often.
+//! - `descriptor_channel`, `process`: messages with file descriptors between two processes; the limit of open files.
+//! - `error_text`: turns errors of libraries and of the operating system into messages.
+//!
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 
 pub mod acceptor;

@@ -1,8 +1,16 @@
 //! Keys, certificates and SPIFFE verification, and the TLS configurations made of them. No I/O.
 //!
+//! - `key`, `csr`, `issue`, `pem`: keys, certificate signing requests and certificate issuance.
+//! - `svid`, `bundle`, `verify`: SVIDs, trust bundles and chain verification.
+//! - `cluster_root`: the roots that agents generate, and when they are due for renewal.
+//! - `spiffe_bundle`: the document of a SPIFFE bundle endpoint.
+//! - `join_token`, `oidc`, `signed_statement`: join tokens, OIDC tokens, and statements signed with a member's key.
+//! - `tls`, `crypto_provider`, `post_quantum`: TLS configurations, the algorithms that they allow, and the process's
+//!   post-quantum mode.
+//!
 //! Invariants: an identity is a SPIFFE ID in a certificate that chains to its own trust domain's roots, never a host
 //! name. Every key of the federation is P-256; a foreign trust domain may also use P-384 and RSA.
-//! Every channel is TLS 1.3 without resumption. Authorization is left to a
+//! Every channel between components is TLS 1.3 without resumption. Authorization is left to a
 //! [`tls::PeerPolicy`] or the caller.
 
 pub mod bundle;

@@ -5,6 +5,10 @@
 //! pod's network namespace only). Building the rules and encoding the messages are pure; this file has the netlink
 //! socket. In node mode, the supervisor writes the rules through [`node`].
 //!
+//! `rules` has the nftables rules, and `nfnetlink` encodes them, because the image has no other program. `syn_queue` and
+//! `original_source` add what only node mode has; a kernel that rejects them still captures. `rules::udp` redirects DNS and
+//! rejects UDP for EgressPolicies. `resolv_conf` gives the rules and the proxy the same port for each nameserver.
+//!
 //! Invariant: the rules are applied atomically. A second run replaces them.
 
 mod conntrack;

@@ -3,6 +3,29 @@
 //! The crate knows nothing of identities, clusters or configuration. For each request the proxy provides a list of
 //! [`RequestFilter`]s, and a [`Dispatch`] with an [`EndpointSelector`] and a recorder. The module `steps` has their order.
 //!
+//! - `codec`: protocol detection; HTTP/1 heads and body framing, without I/O.
+//! - `http1`, `http2`: serve a client's connection; `http2::reachability` closes a gRPC client's while its destination has
+//!   no server.
+//! - `edge`, `idle`: serve a public client in either version; its idle, body and write timeouts.
+//! - `codec::translate`, `translated_body`: the translation between the versions, which `http1::to_http2` and
+//!   `http2::exchange::to_http1` apply (ADR 52).
+//! - `frame`, `hpack`, `repair`: HTTP/2 frames under the `h2` library, and the repair of header blocks that it would refuse
+//!   (ADR 43).
+//! - `steps`, `attempt`: the steps of a request and the outcome of each attempt, which both versions share.
+//! - `pool::http1`: the idle connections to one endpoint; `state` decides about reuse and eviction.
+//! - `pool::http2`: pools of HTTP/2 connections, and the forwarding of pings; `client_pools` chooses between a client's own
+//!   and the shared ones.
+//! - `stream`, `write_batch`, `write_rate`: an upstream connection, over any byte stream; one write for many HTTP/2 frames,
+//!   unless they come one by one.
+//! - `dispatch`, `filter`, `selector`, `event`: what the proxy provides for each request: filters, an endpoint selector,
+//!   and a recorder of events.
+//! - `error`, `refuse`: the proxy's own error responses.
+//! - `subrequest`, `refusal`: the proxy's own request to an authorizer; an authorizer's refusal, as the client gets it.
+//! - `plan`, `mirror`, `mirror_task`: what a route does to one request; the copy that a mirror gets.
+//! - `limits`, `budget`: the adjustable limits; the memory for large heads and retry copies.
+//! - `observer`: finds the requests and responses in relayed bytes, and changes nothing.
+//! - `identity_header`: replaces the header with the caller's identity, and removes those that only an authorizer may set.
+//!
 //! Invariant: without a [`RequestPlan`], the proxy is invisible. Both ends see the messages that they would see without it,
 //! except for the headers `Connection` and `Keep-Alive`, for offers to upgrade to HTTP/2 or TLS, and for ambiguous framing.
 //! There is no default timeout. This does not hold for [`serve_edge`], which limits its clients and translates between versions.

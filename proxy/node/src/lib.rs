@@ -1,5 +1,19 @@
 //! The node proxy: a privileged supervisor that runs one unprivileged worker, a sidecar's code, for each enrolled pod.
 //!
+//! - `supervisor`, `agent_stream`: the main loop and readiness; the streams to the agent.
+//! - `imports`: the node's one copy of the imports, for workers without an agent (ADR 33).
+//! - `enrolment`: the reconciler of one pod: listeners, workers and capture rules.
+//! - `worker`, `pod_dir`: a worker's process and its files; `worker::watchdog` decides when it is killed.
+//! - `handover`: shares listeners with the node's other supervisors.
+//! - `sandbox`, `netns`, `sock_diag`: find and enter a pod's network namespace; recognise the kubelet's probes.
+//! - `preflight`, `kernel_modules`: what a node must have, and what the supervisor works without.
+//! - `pod_dns`, `pod_files`: copy a pod's `resolv.conf` and hosts file for its workers, without following the pod's links.
+//! - `syn_relay`: lets the worker refuse a `connect` before its handshake completes (ADR 45).
+//! - `original_source`: lets the worker connect to the application from the caller's address (ADR 46).
+//! - `workload_api`: puts the socket of the Workload API into the pod's volume.
+//! - `address_discovery`: reports a new pod's addresses before the kubelet has published them.
+//! - `wait`: holds a pod back in an init container, until its worker or its sidecar is ready.
+//!
 //! Invariants: the supervisor never reads an application's bytes, and never holds a pod's key. Only the agent's list takes a
 //! pod out of the mesh: a silent agent, a crashed worker or a restart of the supervisor leaves its connections captured.
 
