@@ -87,7 +87,7 @@ leave gitops 'cluster add east --(jwks|oidc-issuer)' "values.rs and joining.rs t
 leave servers 'server remove|helm upgrade' "they need five servers, or new addresses. Only servers outside of pods are removed in tests"
 leave servers 'pvc|delete pod |scale|recover|--for=delete' "they need a lost volume: see lost_volume.rs"
 leave upgrade 'federation install|cluster add' "the quick start runs the same commands"
-leave upgrade-notes 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
+leave upgrade-0.2 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
 leave sidecars 'cluster add' "the page's helm command makes the same change"
 leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
 
@@ -114,7 +114,7 @@ names+=(-e "s|web-0|$(kubectl -n shop get pods --selector app=cart --output 'jso
 names+=(-e "s|10.96.0.53|$(kubectl -n sealane-system get service sealane-dns --output 'jsonpath={.spec.clusterIP}')|")
 run dns 'dns plan|dns apply|helm'
 run dns 'nslookup|7451'
-run upgrade-notes
+run upgrade-0.2
 run upgrade
 run sidecars 'get '
 run sidecar-errors
