@@ -56,7 +56,7 @@ sections:
         kind: annotation
         objects: Namespace, Pod
         values: list of ports, such as `8080`
-        description: Requests to these ports get the caller's SPIFFE ID in the [header `sealane-client-id`](../concepts/http.md#the-callers-identity). The ports then accept only HTTP.
+        description: Requests to these ports get the caller's SPIFFE ID in the [header `sealane-client-id`](http.md#the-callers-identity). The ports then accept only HTTP.
       - name: workload-api-volume
         kind: annotation
         objects: Pod
