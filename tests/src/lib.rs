@@ -8,7 +8,6 @@ pub mod clusters;
 pub mod control_plane;
 pub mod kubernetes;
 pub mod namespace;
-pub mod oci;
 pub mod outside;
 pub mod previous_release;
 pub mod terraform;
@@ -16,6 +15,7 @@ pub mod third_party;
 pub mod tools;
 pub mod traffic;
 
+pub use sealane_image as oci;
 pub use sealane_lab::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, benchmark, beside_others, binary, call, skip};
 
 use anyhow::Result;

@@ -152,7 +152,7 @@ pub fn run(seed: u64, fault: Option<InjectedFault>) -> SimOutcome {
 #[must_use]
 pub fn command(seed: u64, broken: Option<&str>) -> String {
     let broken = broken.map(|name| format!(" --broken {name}")).unwrap_or_default();
-    format!("cargo run --release -p sealane-tests --bin sim -- --seed {seed}{broken}")
+    format!("cargo run --release -p sealane-sim -- --seed {seed}{broken}")
 }
 
 #[cfg(test)]

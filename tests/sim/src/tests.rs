@@ -121,7 +121,7 @@ fn failing_seed_prints_its_replay_command() {
     let complaint = found.failure_report(Some("answered-before-applied")).unwrap();
     let violation = found.violation.as_ref().unwrap();
     let end = format!(
-        "\nseed {seed} does not hold {violation}\nagain: cargo run --release -p sealane-tests --bin sim -- --seed \
+        "\nseed {seed} does not hold {violation}\nagain: cargo run --release -p sealane-sim -- --seed \
          {seed} --broken answered-before-applied"
     );
     assert!(complaint.ends_with(&end), "{complaint}");

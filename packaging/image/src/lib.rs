@@ -5,6 +5,7 @@
 //!
 //! `ctr images import`, `podman load`, `docker load`, `skopeo` and `kind load image-archive` can read these archives.
 
+pub mod cli;
 mod elf;
 pub mod layer;
 pub mod product;

@@ -26,16 +26,16 @@ const MAX_OBJECTS: usize = 64;
 
 /// The direct dependencies of one ELF file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ElfDependencies {
+pub(crate) struct ElfDependencies {
     /// The absolute path of the loader. `None` for a static program or a shared object.
-    pub(super) loader: Option<String>,
+    pub(crate) loader: Option<String>,
     /// The names of the required shared objects.
-    pub(super) objects: Vec<String>,
+    pub(crate) objects: Vec<String>,
 }
 
 /// The files that a program needs, as a map from the absolute path in the image to the file on this machine. Empty for a
 /// static program.
-pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
+pub(crate) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let mut found = BTreeMap::new();
     let first = read(program)?;
     let mut waiting = VecDeque::from(first.objects);
@@ -68,7 +68,7 @@ fn read(path: &Path) -> Result<ElfDependencies> {
 }
 
 /// A program's CPU architecture in OCI terms.
-pub(super) fn architecture(program: &Path) -> Result<&'static str> {
+pub(crate) fn architecture(program: &Path) -> Result<&'static str> {
     let mut header = Vec::new();
     File::open(program)
         .and_then(|file| file.take(ELF_HEADER_SIZE).read_to_end(&mut header))
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn architecture_is_read_from_the_header() {
         let own = std::fs::read(std::env::current_exe().unwrap()).unwrap();
-        assert_eq!(machine(&own).unwrap(), super::super::architecture());
+        assert_eq!(machine(&own).unwrap(), crate::architecture());
         let mut other = own[..64].to_vec();
         other[18..20].copy_from_slice(&183_u16.to_le_bytes());
         assert_eq!(machine(&other).unwrap(), "arm64");

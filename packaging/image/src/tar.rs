@@ -8,7 +8,7 @@ const BLOCK_SIZE: usize = 512;
 const MAX_SIZE: usize = 0o777_7777_7777;
 
 /// A writer for one tar archive.
-pub(super) struct TarWriter<W> {
+pub(crate) struct TarWriter<W> {
     out: W,
 }
 
@@ -21,11 +21,11 @@ enum TarEntryKind {
 }
 
 impl<W: Write> TarWriter<W> {
-    pub(super) fn new(out: W) -> Self {
+    pub(crate) fn new(out: W) -> Self {
         TarWriter { out }
     }
 
-    pub(super) fn file(&mut self, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn file(&mut self, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
         self.header(path, TarEntryKind::File, mode, "", bytes.len())?;
         self.out.write_all(bytes)?;
         let rest = bytes.len() % BLOCK_SIZE;
@@ -35,15 +35,15 @@ impl<W: Write> TarWriter<W> {
         Ok(())
     }
 
-    pub(super) fn directory(&mut self, path: &str, mode: u32) -> Result<()> {
+    pub(crate) fn directory(&mut self, path: &str, mode: u32) -> Result<()> {
         self.header(&format!("{path}/"), TarEntryKind::Directory, mode, "", 0)
     }
 
-    pub(super) fn symlink(&mut self, path: &str, target: &str) -> Result<()> {
+    pub(crate) fn symlink(&mut self, path: &str, target: &str) -> Result<()> {
         self.header(path, TarEntryKind::Symlink, 0o777, target, 0)
     }
 
-    pub(super) fn finish(mut self) -> Result<()> {
+    pub(crate) fn finish(mut self) -> Result<()> {
         self.out.write_all(&[0; 2 * BLOCK_SIZE])?;
         Ok(self.out.flush()?)
     }

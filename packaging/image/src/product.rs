@@ -5,10 +5,10 @@
 //! Sealane's components trust only their own roots. A dynamically linked program gets the loader and shared libraries of its
 //! build machine, because only those are known to match.
 
-use super::layer::LayerTree;
-use super::{OciImage, elf, write_platforms};
+use crate::layer::LayerTree;
+use crate::{OciImage, elf, write_platforms};
 use anyhow::{Context, Result, ensure};
-use sealane_trust::pem;
+use data_encoding::BASE64;
 use std::path::{Path, PathBuf};
 
 /// The UID and GID of every Sealane process in a pod. The charts and the image build file use the same value.
@@ -53,8 +53,7 @@ pub fn image(binary: &Path, proxy: Option<&Path>, names: Vec<String>) -> Result<
         ("org.opencontainers.image.version", env!("CARGO_PKG_VERSION")),
     ];
     let mut image = program("sealane", binary, names)?;
-    let authorities = pem::encode_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS);
-    let mut files = LayerTree::new().file(CA_BUNDLE_PATH, 0o644, authorities);
+    let mut files = LayerTree::new().file(CA_BUNDLE_PATH, 0o644, ca_bundle());
     for (name, text) in LICENSE_FILES {
         files = files.file(&format!("{LICENSE_DIRECTORY}/{name}"), 0o644, text);
     }
@@ -105,7 +104,7 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<OciImage
     let architecture = elf::architecture(binary)?;
     let needed = elf::closure(binary)?;
     ensure!(
-        needed.is_empty() || architecture == super::architecture(),
+        needed.is_empty() || architecture == crate::architecture(),
         "{} is for {architecture} and needs a C library, which this machine does not have: link it statically",
         binary.display()
     );
@@ -134,6 +133,16 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<OciImage
         layers: vec![base.into(), program.into()],
         ..OciImage::default()
     })
+}
+
+/// The public CA certificates as PEM.
+pub(crate) fn ca_bundle() -> String {
+    let encode = |der: &[u8]| {
+        // 48 bytes fill a line of 64 characters.
+        let lines = der.chunks(48).map(|line| BASE64.encode(line)).collect::<Vec<_>>().join("\n");
+        format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n")
+    };
+    webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().map(|certificate| encode(certificate)).collect()
 }
 
 fn is_executable(path: &Path) -> Result<bool> {

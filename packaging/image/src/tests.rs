@@ -2,6 +2,8 @@
 
 use super::layer::LayerTree;
 use super::*;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -174,7 +176,10 @@ fn program_runs_in_its_image_root_alone() {
     assert!(root.path().join("sealane-proxy").is_file());
     for name in ["LICENSE", "THIRD-PARTY-NOTICES"] {
         let packed = std::fs::read(root.path().join("usr/share/doc/sealane").join(name)).unwrap();
-        assert!(packed == std::fs::read(crate::charts::root().join(name)).unwrap(), "{name} differs");
+        assert!(
+            packed == std::fs::read(sealane_lab::repository::root().join(name)).unwrap(),
+            "{name} differs"
+        );
     }
     // `unshare -r` lets any user change the root where the kernel allows user namespaces.
     let run = Command::new("unshare")
@@ -184,11 +189,18 @@ fn program_runs_in_its_image_root_alone() {
         .output()
         .unwrap();
     if !run.status.success() && String::from_utf8_lossy(&run.stderr).contains("unshare") {
-        return crate::skip("program_runs_in_its_image_root_alone", "unshare -r is not allowed here");
+        return sealane_lab::skip("program_runs_in_its_image_root_alone", "unshare -r is not allowed here");
     }
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     assert!(
         String::from_utf8_lossy(&run.stdout).contains("program_runs_in_its_image_root_alone"),
         "it did not list its tests"
     );
+}
+
+#[test]
+fn ca_bundle_parses_to_the_public_roots() {
+    let bundle = product::ca_bundle();
+    let parsed = CertificateDer::pem_slice_iter(bundle.as_bytes()).collect::<Result<Vec<_>, _>>().unwrap();
+    assert_eq!(parsed, webpki_root_certs::TLS_SERVER_ROOT_CERTS);
 }

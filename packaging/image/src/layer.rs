@@ -1,6 +1,6 @@
 //! One layer of an image: a tree of files, or an archive that another tool made.
 
-use super::tar;
+use crate::tar;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,7 +29,7 @@ enum LayerEntry {
 
 impl ImageLayer {
     /// The layer as a tar archive.
-    pub(super) fn to_tar(&self) -> Result<Vec<u8>> {
+    pub(crate) fn to_tar(&self) -> Result<Vec<u8>> {
         match self {
             ImageLayer::Tar(bytes) => Ok(bytes.clone()),
             ImageLayer::Tree(tree) => tree.to_tar(),

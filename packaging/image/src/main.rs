@@ -1,0 +1,5 @@
+//! The program `sealane-image`.
+
+fn main() -> anyhow::Result<()> {
+    sealane_image::cli::run()
+}
