@@ -1,4 +1,3 @@
-# syntax=docker/dockerfile:1
 # The image of Sealane, for those who build with a container engine:
 #
 #   docker build --tag sealane:0.5.0 .
@@ -6,20 +5,22 @@
 # Without one, and with the same digest for the same binary every time:
 #
 #   cargo build --release -p sealane -p sealane-proxy
-#   cargo run --release -p sealane-tests --bin image -- build --binary target/release/sealane \
+#   cargo run -p sealane-image -- build --binary target/release/sealane \
 #     --proxy-binary target/release/sealane-proxy --out sealane.oci.tar
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.95-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1 AS build
+# The Cargo profile. `demo` builds much faster, but is not optimised.
+ARG PROFILE=release
 WORKDIR /src
 COPY . .
 # What was compiled before is kept between builds, outside the image.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked -p sealane -p sealane-proxy --bin sealane --bin sealane-proxy \
-    && cp target/release/sealane target/release/sealane-proxy /
+    cargo build --profile "$PROFILE" --locked -p sealane -p sealane-proxy --bin sealane --bin sealane-proxy \
+    && cp "target/$PROFILE/sealane" "target/$PROFILE/sealane-proxy" /
 
 # The C library and what belongs to it, of the same Debian as above; no shell, no package manager. Its user `nonroot` is
 # 65532, which the charts state too.
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian12:nonroot@sha256:9dac0a79194e45a7da0158a9c6da57b217585af0786db3845d1f0ec1a0dd182f
 # `sealane proxy` executes /sealane-proxy, which needs less memory.
 COPY --from=build /sealane /sealane-proxy /
 COPY LICENSE THIRD-PARTY-NOTICES /usr/share/doc/sealane/

@@ -11,11 +11,11 @@
 #   clusters_delete     deletes the clusters that were made, all or some, and the image
 
 # Where programs come from that this machine lacks.
-kubectl_image=registry.k8s.io/kubectl:v1.37.2
-helm_image=alpine/helm:4.3.1
+kubectl_image=registry.k8s.io/kubectl:v1.37.2@sha256:fe049faa65ae483ac200009a949a68fa4c9985daea12c9cb1195c9c7965301fc
+helm_image=alpine/helm:4.3.1@sha256:e3f8d5c462d75470fbb1fce79ad5c20063657096d1f98c0fcea869e2600e2e5e
 # The glibc of the Dockerfile's Debian: 2.36.
 glibc_minor=36
-build_it="build it here (cargo build --release -p sealane) or take that of a release (docs/start/download.md), and name it in SEALANE_BIN"
+build_it="build it here (cargo build --profile demo -p sealane) or take that of a release (docs/start/download.md), and name it in SEALANE_BIN"
 
 # Whether a program that the Dockerfile builds runs on this machine.
 has_glibc() {
@@ -94,9 +94,9 @@ get_image() {
     has_image "$SEALANE_IMAGE" || docker pull "$SEALANE_IMAGE"
     docker tag "$SEALANE_IMAGE" "$image"
   else
-    say "Building the image of Sealane. The first time, this compiles everything, which takes an hour on two slow cores."
+    say "Building the image of Sealane. The first time, this compiles everything, which takes about ten minutes on two slow cores."
     # kind loads images of one platform, without attestations.
-    DOCKER_BUILDKIT=1 BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --tag "$image" "$root"
+    DOCKER_BUILDKIT=1 BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --build-arg PROFILE=demo --tag "$image" "$root"
   fi
   if [[ ! -e "$program" ]]; then
     fetch sealane "$image" /sealane
