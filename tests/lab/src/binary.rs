@@ -19,13 +19,16 @@ pub fn path() -> Result<PathBuf> {
 fn find() -> Result<PathBuf> {
     match std::env::var_os("SEALANE_BIN") {
         Some(binary) => Ok(binary.into()),
-        None => {
-            let binary = profile()?.join("sealane");
-            build_if_stale(&binary)?;
-            ensure!(binary.exists(), "there is no {}", binary.display());
-            Ok(binary)
-        }
+        None => of_this_build(),
     }
+}
+
+/// Returns the binary of this build, even if `SEALANE_BIN` is set. Builds it first if it is missing or older than its sources.
+pub(crate) fn of_this_build() -> Result<PathBuf> {
+    let binary = profile()?.join("sealane");
+    build_if_stale(&binary)?;
+    ensure!(binary.exists(), "there is no {}", binary.display());
+    Ok(binary)
 }
 
 /// Returns the proxy-only program beside a `sealane` binary, if there is one. For the binary of this build, builds it first if

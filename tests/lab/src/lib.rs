@@ -24,6 +24,7 @@ pub mod uplink;
 use anyhow::Result;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec};
 use std::io::Write;
+use std::path::PathBuf;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ pub fn is_shared() -> bool {
 pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
     assert!(
         !is_shared(),
-        "this test needs the machine for itself, but other tests run: add it to the group `kubernetes-exclusive` in tests/tiers"
+        "this test needs the machine for itself, but other tests run: add it to the `-exclusive` group of its kind in tests/tiers"
     );
     let _alone = MACHINE_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     run(test);
@@ -95,7 +96,11 @@ fn run(test: impl AsyncFnOnce() -> Result<()>) {
 }
 
 async fn with_lab(test: impl AsyncFnOnce(&LocalLab) -> Result<()>) -> Result<()> {
-    let lab = LocalLab::new(binary::path()?, &std::env::temp_dir(), "info")?;
+    with_lab_of(binary::path()?, test).await
+}
+
+async fn with_lab_of(binary: PathBuf, test: impl AsyncFnOnce(&LocalLab) -> Result<()>) -> Result<()> {
+    let lab = LocalLab::new(binary, &std::env::temp_dir(), "info")?;
     let result = test(&lab).await;
     if result.is_err() {
         sealane_demo::show_logs(&lab);
