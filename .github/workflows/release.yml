@@ -1,5 +1,5 @@
 # A tag vVERSION makes a release: ./release builds it, and this signs and publishes it: the image and the charts in the registry
-# of this forge, the rest as files of the release.
+# of this forge, the rest as files of the release. This workflow is linted, but has never run on GitHub.
 name: release
 
 on:
@@ -16,22 +16,22 @@ concurrency: release
 jobs:
   release:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     env:
       # People who build the release again need the same one.
       RUSTUP_TOOLCHAIN: "1.95.0"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           fetch-depth: 0 # the notes are made from the history
-      - uses: sigstore/cosign-installer@v3
+      - uses: sigstore/cosign-installer@7e8b541eb2e61bf99390e1afd4be13a184e9ebc5 # v3.10.1
       - name: Names
         run: |
           echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
           echo "REGISTRY=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_ENV"
-      - name: Build
+      - name: Build and test
         run: |
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy --no-self-update
           ./release "$VERSION" --registry "$REGISTRY"
       - name: Publish the image and the charts
         env:
