@@ -1,4 +1,7 @@
-"""Installs a scenario's packages into the cache. Scenarios with the same list for a registry share one folder."""
+"""Installs a scenario's packages into the cache. Scenarios with the same list for a registry share one folder.
+
+Each package manager checks its downloads against the checksums of its registry.
+"""
 
 import fcntl
 import hashlib
@@ -52,7 +55,7 @@ def _maven(root: Path, specs: list[str]) -> None:
     project = coordinates.format("dev.sealane", "scenario", "0")
     pom = f"<project><modelVersion>4.0.0</modelVersion>{project}<dependencies>{dependencies}</dependencies></project>"
     (root / "pom.xml").write_text(pom)
-    _run(root, "mvn", "--batch-mode", "--quiet", MAVEN_COPY_GOAL, f"-DoutputDirectory={root}")
+    _run(root, "mvn", "--batch-mode", "--quiet", "--strict-checksums", MAVEN_COPY_GOAL, f"-DoutputDirectory={root}")
 
 
 def _debian(root: Path, specs: list[str]) -> None:

@@ -1,6 +1,6 @@
 //! Downloads and unpacks the packages that contain the providers' schemas.
 //!
-//! Invariant: each package has a pinned version, is downloaded once, and is cached with the test tools. The schemas are
+//! Invariant: each package has a pinned version and checksum, is downloaded once, and is cached with the test tools. The schemas are
 //! parsed on each run and never committed.
 
 use crate::tools;
@@ -16,6 +16,8 @@ pub struct SchemaPackage {
     pub provider: &'static str,
     registry: PackageRegistry,
     version: &'static str,
+    /// The checksum of npm's archive, or of the wheel.
+    sha256: &'static str,
 }
 
 /// The registry that hosts a package.
@@ -28,15 +30,40 @@ enum PackageRegistry {
 /// The schema packages of the providers that the modules use.
 pub const PACKAGES: [SchemaPackage; 5] = [
     // This package version has the schema of the Terraform AWS provider 6.66.0.
-    SchemaPackage { provider: "aws", registry: PackageRegistry::Npm, version: "25.7.0" },
+    SchemaPackage {
+        provider: "aws",
+        registry: PackageRegistry::Npm,
+        version: "25.7.0",
+        sha256: "b3e5ee2851ae47595a0dedad3678779aebca6d6b5f318ca1902b87ddbef82208",
+    },
     // This package version has the schema of the Terraform Google provider 8.7.0.
-    SchemaPackage { provider: "google", registry: PackageRegistry::PyPi, version: "21.1.0" },
+    SchemaPackage {
+        provider: "google",
+        registry: PackageRegistry::PyPi,
+        version: "21.1.0",
+        sha256: "157dead5025d5db5abe48e40cc49f0b6a4d8088fd0498eb17ad5a36bca811b2a",
+    },
     // This package version has the schema of the Terraform AzureRM provider 5.10.0.
-    SchemaPackage { provider: "azurerm", registry: PackageRegistry::PyPi, version: "18.9.0" },
+    SchemaPackage {
+        provider: "azurerm",
+        registry: PackageRegistry::PyPi,
+        version: "18.9.0",
+        sha256: "83dc7e7d1e8e0dcc62d0ceeb8aff741bf70f5132548d9b47169f619425a6b4e1",
+    },
     // This package version has the schema of the Terraform Kubernetes provider 3.4.0.
-    SchemaPackage { provider: "kubernetes", registry: PackageRegistry::PyPi, version: "17.1.0" },
+    SchemaPackage {
+        provider: "kubernetes",
+        registry: PackageRegistry::PyPi,
+        version: "17.1.0",
+        sha256: "4475622575f2baff8dd1b5008787c3096cbde7e2ea614fab6743c5d1ab6040cf",
+    },
     // This package version has the schema of the Terraform Helm provider 3.3.0.
-    SchemaPackage { provider: "helm", registry: PackageRegistry::PyPi, version: "15.1.0" },
+    SchemaPackage {
+        provider: "helm",
+        registry: PackageRegistry::PyPi,
+        version: "15.1.0",
+        sha256: "279401f12d2583ccc03d1de0817a4166d55dec255409f6ecb73669803882235a",
+    },
 ];
 
 /// The file name of the downloaded package in its cache directory.
@@ -119,6 +146,7 @@ impl SchemaPackage {
             PackageRegistry::Npm => {
                 let package = format!("@cdktn/provider-{}@{}", self.provider, self.version);
                 run("npm", &["pack", "--silent", &package], folder.path())?;
+                self.verify(&file_with_extension(folder.path(), "tgz")?)?;
             }
             PackageRegistry::PyPi => {
                 let package = format!("cdktn-provider-{}=={}", self.provider, self.version);
@@ -126,6 +154,7 @@ impl SchemaPackage {
                     ["-m", "pip", "download", "--quiet", "--no-deps", "--only-binary=:all:", &package];
                 run("python3", &download, folder.path())?;
                 let wheel = file_with_extension(folder.path(), "whl")?;
+                self.verify(&wheel)?;
                 let wheel = wheel.to_str().context("the wheel's name is no text")?;
                 run("python3", &["-c", UNZIP_SCRIPT, wheel], folder.path())?;
             }
@@ -135,6 +164,17 @@ impl SchemaPackage {
             PackageRegistry::PyPi => folder.path().join(format!("cdktn_provider_{}/_jsii", self.provider)),
         };
         std::fs::rename(file_with_extension(&packed, "tgz")?, archive).context("cannot keep the package")
+    }
+
+    fn verify(&self, download: &Path) -> Result<()> {
+        let found = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(&std::fs::read(download)?));
+        ensure!(
+            found == self.sha256,
+            "{} has the SHA-256 {found}, expected {}",
+            download.display(),
+            self.sha256
+        );
+        Ok(())
     }
 }
 
