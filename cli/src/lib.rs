@@ -28,6 +28,7 @@ pub mod convert;
 pub mod dispatch;
 pub mod dns;
 pub mod federation_root;
+mod http_resolver;
 pub mod install;
 pub mod k8s;
 mod manifest_input;

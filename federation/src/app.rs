@@ -80,7 +80,7 @@ async fn serve_until_signal(args: RunArgs) -> anyhow::Result<()> {
 /// Resolves a name and binds the first address that is local and free.
 async fn bind_hostname(name: &str) -> std::io::Result<TcpListener> {
     let mut refused = std::io::Error::other("DNS has no address for this name");
-    for address in tokio::net::lookup_host(name).await? {
+    for address in sealane_runtime::dns::resolve_authority(name).await? {
         match acceptor::bind(address) {
             Ok(listener) => return Ok(listener),
             Err(error) => refused = error,

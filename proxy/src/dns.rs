@@ -3,34 +3,44 @@
 //! Invariant: an address belongs to a name only if the hosts file says so, or a nameserver of `resolv.conf` gave it to this
 //! proxy in the answer for that name.
 
-mod client;
 pub(crate) mod forwarder;
 mod known_addresses;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use client::ResolveError;
+pub(crate) use sealane_runtime::dns::ResolveError;
 
 use arc_swap::ArcSwap;
-use client::DnsClient;
 use known_addresses::KnownAddresses;
-use sealane_capture::resolv_conf::{MAX_DNS_FILE_BYTES, RESOLV_CONF_PATH, ResolvConf};
+use sealane_core::net::resolv_conf::{
+    HOSTS_PATH, MAX_DNS_FILE_BYTES, RESOLV_CONF_PATH, ResolvConf, hosts_entries,
+};
 use sealane_route::egress::HostName;
+use sealane_runtime::dns::DnsClient;
 use sealane_runtime::egress::DnsCache;
 use sealane_runtime::file::{self, FileError};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
-const HOSTS_PATH: &str = "/etc/hosts";
+/// The timeout of a lookup, with all its search domains and retries. A connection waits for it.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that the nameservers share in one round, so that a lookup reaches the last one before its timeout.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of concurrent lookups. Each has two sockets.
+const MAX_LOOKUPS: usize = 256;
 
 /// A stub resolver with the pod's settings.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     /// The entries of the hosts file. They come before DNS.
     hosts: ArcSwap<Vec<(HostName, IpAddr)>>,
-    client: Arc<DnsClient>,
+    conf: ResolvConf,
+    mark: Option<u32>,
     cache: DnsCache,
     known: Arc<KnownAddresses>,
 }
@@ -57,18 +67,25 @@ impl Resolver {
 
     /// A resolver for these contents of `resolv.conf` and the hosts file.
     pub(crate) fn new(resolv_conf: &str, hosts: &str, mark: Option<u32>) -> Self {
-        let client = Arc::new(DnsClient::new(ResolvConf::parse(resolv_conf), mark));
+        let mut conf = ResolvConf::parse(resolv_conf);
+        conf.timeout = conf.timeout.min(ROUND_TIMEOUT / conf.nameservers.len().max(1) as u32);
         let known = Arc::<KnownAddresses>::default();
-        let shared = (Arc::clone(&client), Arc::clone(&known));
+        let shared =
+            Arc::new((DnsClient::new(mark), conf.clone(), Semaphore::new(MAX_LOOKUPS), Arc::clone(&known)));
         let cache = DnsCache::new(move |name| {
-            let (client, known) = shared.clone();
+            let shared = Arc::clone(&shared);
             async move {
-                let addresses = client.look_up(&name).await.map_err(io::ErrorKind::from)?;
+                let (client, conf, lookups, known) = &*shared;
+                let _permit =
+                    lookups.try_acquire().map_err(|_| io::ErrorKind::from(ResolveError::Overloaded))?;
+                let addresses = timeout(LOOKUP_TIMEOUT, client.look_up(conf, &name))
+                    .await?
+                    .map_err(io::ErrorKind::from)?;
                 known.insert(&name, &addresses);
                 Ok(addresses.into_iter().map(|address| SocketAddr::new(address, 0)).collect())
             }
         });
-        Resolver { hosts: ArcSwap::from_pointee(parse_hosts(hosts)), client, cache, known }
+        Resolver { hosts: ArcSwap::from_pointee(parse_hosts(hosts)), conf, mark, cache, known }
     }
 
     /// The addresses of a name: at least one, and IPv4 first. While lookups fail, they are those of the last answer.
@@ -98,17 +115,10 @@ impl Resolver {
 
     /// Whether one of the pod's nameservers listens there.
     pub(crate) fn is_nameserver(&self, address: SocketAddr) -> bool {
-        self.client.conf.nameservers.contains(&address)
+        self.conf.nameservers.contains(&address)
     }
 }
 
 fn parse_hosts(text: &str) -> Vec<(HostName, IpAddr)> {
-    let mut entries = Vec::new();
-    for line in text.lines() {
-        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-        if let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) {
-            entries.extend(words.filter_map(HostName::parse).map(|name| (name, address.to_canonical())));
-        }
-    }
-    entries
+    hosts_entries(text).filter_map(|(name, address)| Some((HostName::parse(name)?, address))).collect()
 }

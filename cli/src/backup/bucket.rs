@@ -1,4 +1,4 @@
-//! Backups in cloud object storage. Only this module and `env_config` use the `object_store` library.
+//! Backups in cloud object storage. Only this module, `env_config` and `http_resolver` use the `object_store` library.
 
 use super::location::{BucketUrl, StorageProvider};
 use super::{credentials, env_config, retention};

@@ -3,6 +3,7 @@
 //! A variable that comes from a Secret keeps the byte-order mark and line ending of the Secret's source file. Both would
 //! break request signatures, so each value is set again without them.
 
+use crate::http_resolver::BucketConnector;
 use crate::transcode;
 use anyhow::{Context, Result};
 use object_store::aws::AmazonS3Builder;
@@ -14,16 +15,22 @@ use std::str::FromStr;
 
 pub(super) fn aws() -> AmazonS3Builder {
     let settings = settings("AWS_", std::env::vars_os());
-    settings.fold(AmazonS3Builder::from_env(), |builder, (key, value)| builder.with_config(key, value))
+    settings
+        .fold(AmazonS3Builder::from_env().with_http_connector(BucketConnector), |builder, (key, value)| {
+            builder.with_config(key, value)
+        })
 }
 
 pub(super) fn azure() -> MicrosoftAzureBuilder {
     let settings = settings("AZURE_", std::env::vars_os());
-    settings.fold(MicrosoftAzureBuilder::from_env(), |builder, (key, value)| builder.with_config(key, value))
+    settings.fold(
+        MicrosoftAzureBuilder::from_env().with_http_connector(BucketConnector),
+        |builder, (key, value)| builder.with_config(key, value),
+    )
 }
 
 pub(super) fn google() -> Result<GoogleCloudStorageBuilder> {
-    let mut builder = GoogleCloudStorageBuilder::from_env();
+    let mut builder = GoogleCloudStorageBuilder::from_env().with_http_connector(BucketConnector);
     for (key, mut value) in settings("GOOGLE_", std::env::vars_os()) {
         let is_path =
             matches!(key, GoogleConfigKey::ServiceAccount | GoogleConfigKey::ApplicationCredentials);

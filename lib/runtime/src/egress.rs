@@ -28,7 +28,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -36,6 +36,8 @@ use tonic::transport::Uri;
 
 /// How long to wait for one address before also dialing the next (Happy Eyeballs).
 const HAPPY_EYEBALLS_DELAY: Duration = Duration::from_millis(300);
+/// Long enough to reach the third nameserver, with the default timeout of `resolv.conf`.
+const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(13);
 
 /// The destination of an outbound connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,9 +135,7 @@ impl Egress {
         let Some(proxy) = proxy else {
             return Ok(EgressStream::Plain(dial(&target.host, target.port, mark).await?));
         };
-        let failed = |e: io::Error| {
-            io::Error::new(e.kind(), format!("cannot reach the {proxy}: {}", describe_io_error(&e)))
-        };
+        let failed = |error| proxy_error(proxy, &error);
         let stream = dial(proxy.host(), proxy.port(), mark).await.map_err(failed)?;
         let mut stream = match proxy.uses_tls() {
             true => EgressStream::Tls(Box::new(tls_to_proxy(stream, proxy.host()).await.map_err(failed)?)),
@@ -143,6 +143,20 @@ impl Egress {
         };
         tunnel::open(&mut stream, proxy, target).await?;
         Ok(stream)
+    }
+
+    /// Waits until the name of the target, or of its forward proxy, is in the DNS cache. Call it before a connect timeout starts:
+    /// one silent nameserver delays the first lookup by more than most of them.
+    ///
+    /// # Errors
+    /// Fails if the name does not resolve.
+    pub(crate) async fn resolve_next_hop(&self, target: &EgressTarget) -> io::Result<()> {
+        match self.proxy(target).map_err(io::Error::other)? {
+            Some(proxy) => {
+                resolve_cached(proxy.host()).await.map(drop).map_err(|error| proxy_error(proxy, &error))
+            }
+            None => resolve_cached(&target.host).await.map(drop),
+        }
     }
 
     /// Connects with a timeout, which the error message states.
@@ -155,6 +169,7 @@ impl Egress {
         mark: Option<u32>,
         timeout: Duration,
     ) -> io::Result<EgressStream> {
+        self.resolve_next_hop(target).await?;
         let connected = tokio::time::timeout(timeout, self.connect(target, mark)).await;
         connected.unwrap_or_else(|_| Err(self.timeout_error(target, timeout)))
     }
@@ -177,6 +192,19 @@ impl Egress {
     }
 }
 
+/// The cached addresses of a name. Waits for its first lookup.
+///
+/// # Errors
+/// Fails if that lookup fails or times out.
+pub async fn resolve_cached(host: &str) -> io::Result<Vec<std::net::SocketAddr>> {
+    let found = tokio::time::timeout(FIRST_LOOKUP_TIMEOUT, DnsCache::system().resolve(host, 0)).await;
+    found.unwrap_or_else(|_| Err(crate::dns::lookup_error(crate::dns::ResolveError::Unavailable)))
+}
+
+fn proxy_error(proxy: &impl std::fmt::Display, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot reach the {proxy}: {}", describe_io_error(error)))
+}
+
 /// Starts TLS to an HTTPS proxy, verified against the system's root certificates.
 async fn tls_to_proxy(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStream>> {
     static CONFIG: OnceCell<Arc<ClientConfig>> = OnceCell::const_new();
@@ -191,15 +219,7 @@ async fn tls_to_proxy(stream: TcpStream, host: &str) -> io::Result<TlsStream<Tcp
 /// Connects to the first address of `host` that responds.
 async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream> {
     let addresses = DnsCache::system().resolve_fresh(host, port).await?;
-    let attempts = addresses.into_iter().map(|address| async move {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        if let Some(mark) = mark {
-            socket2::SockRef::from(&socket).set_mark(mark)?;
-        }
-        // Otherwise Nagle's algorithm delays the first request after a handshake by 40 ms.
-        socket.set_nodelay(true)?;
-        socket.connect(address).await
-    });
+    let attempts = addresses.into_iter().map(|address| crate::tcp::connect(address, mark));
     first_success(attempts, HAPPY_EYEBALLS_DELAY)
         .await
         .map_err(|mut failed| failed.pop().unwrap_or_else(dns_cache::no_address))

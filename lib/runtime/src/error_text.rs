@@ -152,9 +152,14 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     }
     let text = error.to_string();
     if let Some(why) = text.strip_prefix(DNS_ERROR_PREFIX) {
-        return format!("this name has no address ({why}): check the name, and this machine's DNS servers");
+        return describe_dns_error(why);
     }
     translate_library_error(&text).map_or(text, str::to_owned)
+}
+
+/// Describes a failed lookup of a name.
+pub(crate) fn describe_dns_error(why: impl std::fmt::Display) -> String {
+    format!("this name has no address ({why}): check the name, and this machine's DNS servers")
 }
 
 /// Translates a library error into a message for users. Matches the error's text, because its type is private.

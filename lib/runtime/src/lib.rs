@@ -1,9 +1,10 @@
 //! Runtime support for all Sealane programs: TLS listeners and their limits, gRPC and HTTPS clients, egress through
-//! forward proxies, backoff, rate limiters, files and error texts.
+//! forward proxies, name resolution, backoff, rate limiters, files and error texts.
 //!
 //! - `acceptor`: the TLS listener, its connection limits and its handshake queue, under every gRPC and HTTPS service.
 //! - `lifo_semaphore`: the concurrency limit for work whose clients time out and retry (ADR 57).
 //! - `grpc`, `https`, `bundle_endpoint`: servers and clients.
+//! - `dns`: the stub resolver for every lookup of a name (ADR 62).
 //! - `egress`, `happy_eyeballs`: outbound connections, direct or through an HTTP proxy (ADR 25); the DNS cache; failover
 //!   between the addresses of a name.
 //! - `tls_dial`, `key_exchange`: every TLS dial between components, with the fallback from post-quantum key exchange
@@ -23,6 +24,7 @@ pub mod aligned_timer;
 pub mod backoff;
 pub mod bundle_endpoint;
 pub mod descriptor_channel;
+pub mod dns;
 pub mod egress;
 pub mod env;
 pub mod error_text;
@@ -41,6 +43,7 @@ pub mod monotonic_clock;
 pub mod native_roots;
 pub mod process;
 pub mod rate_limit;
+mod tcp;
 pub mod tls_dial;
 pub mod watch_ext;
 pub mod write_throttle;

@@ -7,15 +7,15 @@
 //!
 //! `rules` has the nftables rules, and `nfnetlink` encodes them, because the image has no other program. `syn_queue` and
 //! `original_source` add what only node mode has; a kernel that rejects them still captures. `rules::udp` redirects DNS and
-//! rejects UDP for EgressPolicies. `resolv_conf` gives the rules and the proxy the same port for each nameserver.
+//! rejects UDP for EgressPolicies. `dns_redirect` gives the rules and the proxy the same port for each nameserver.
 //!
 //! Invariant: the rules are applied atomically. A second run replaces them.
 
 mod conntrack;
+pub mod dns_redirect;
 mod nfnetlink;
 pub mod node;
 pub mod original_source;
-pub mod resolv_conf;
 mod rules;
 pub mod syn_check;
 pub mod syn_queue;
@@ -24,14 +24,15 @@ pub use rules::UdpRules;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use dns_redirect::DnsRedirect;
 use nfnetlink::NetlinkAck;
-use resolv_conf::{RESOLV_CONF_PATH, ResolvConf};
 use rules::{AllOutbound, CaptureRules, InboundRules};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
 use sealane_core::net::cidr::Cidr;
+use sealane_core::net::resolv_conf::{RESOLV_CONF_PATH, ResolvConf};
 use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -148,7 +149,7 @@ fn udp_rules(args: &CaptureArgs) -> Result<UdpRules> {
     let bytes =
         bytes.with_context(|| format!("--capture-dns: cannot read {}", args.resolv_conf.display()))?;
     Ok(UdpRules {
-        dns: ResolvConf::parse(&sealane_core::text::encoding::decode(&bytes)).redirects(),
+        dns: DnsRedirect::all(&ResolvConf::parse(&sealane_core::text::encoding::decode(&bytes))),
         reject_outside: args.reject_udp.then(|| args.cluster_ranges.clone()),
     })
 }

@@ -12,8 +12,8 @@ pub(super) mod socket_expression;
 pub(super) mod syn_queue;
 mod udp;
 
+use super::dns_redirect::DnsRedirect;
 use super::nfnetlink::{NetlinkAttributes, NftMessage};
-use super::resolv_conf::DnsRedirect;
 use sealane_core::net::cidr::Cidr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;

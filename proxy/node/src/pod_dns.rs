@@ -5,7 +5,8 @@
 use crate::pod_files::read_etc;
 use crate::sandbox::read_proc;
 use anyhow::Result;
-use sealane_capture::resolv_conf::{DnsRedirect, MAX_DNS_FILE_BYTES, ResolvConf};
+use sealane_capture::dns_redirect::DnsRedirect;
+use sealane_core::net::resolv_conf::{MAX_DNS_FILE_BYTES, ResolvConf};
 use sealane_runtime::file::{self, FileAccess};
 use std::path::{Path, PathBuf};
 
@@ -28,7 +29,10 @@ impl PodDns {
             return Ok(None);
         }
         Ok(Some(PodDns {
-            redirects: ResolvConf::parse(&file::read_text(&resolv_conf, MAX_DNS_FILE_BYTES)?).redirects(),
+            redirects: DnsRedirect::all(&ResolvConf::parse(&file::read_text(
+                &resolv_conf,
+                MAX_DNS_FILE_BYTES,
+            )?)),
             // The worker always listens, so that a new policy need not replace it.
             worker_flags: [
                 "--capture-dns".to_owned(),

@@ -2,15 +2,17 @@
 
 use crate::test_pod::in_pod;
 use sealane_capture::UdpRules;
+use sealane_capture::dns_redirect::DnsRedirect;
 use sealane_capture::node::WorkerRules;
-use sealane_capture::resolv_conf::{DnsRedirect, ResolvConf};
+use sealane_core::net::resolv_conf::ResolvConf;
 use std::io::ErrorKind;
 use tokio::net::UdpSocket;
 
 fn rules() -> WorkerRules {
     let udp = UdpRules {
-        dns: ResolvConf::parse("nameserver 192.0.2.53\nnameserver 2001:db8::53\nnameserver 192.0.2.54")
-            .redirects(),
+        dns: DnsRedirect::all(&ResolvConf::parse(
+            "nameserver 192.0.2.53\nnameserver 2001:db8::53\nnameserver 192.0.2.54",
+        )),
         reject_outside: Some(
             ["198.51.100.0/24", "2001:db8:1::/48"].map(|range| range.parse().unwrap()).into(),
         ),

@@ -3,9 +3,10 @@
 //! Invariants: no query or response is changed, cached or refused. The proxy knows an address before the application does.
 
 use super::Resolver;
-use super::client::{MAX_DATAGRAM_BYTES, addresses, udp_socket};
 use hickory_proto::op::Message;
-use sealane_capture::resolv_conf::DnsRedirect;
+use sealane_capture::dns_redirect::DnsRedirect;
+use sealane_runtime::dns::addresses;
+use sealane_runtime::dns::transport::{MAX_DATAGRAM_BYTES, forward_udp, udp_socket};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +26,7 @@ const MAX_PENDING_QUERIES: usize = 512;
 /// A failure does not stop the proxy: a worker listens also in pods whose queries are not captured.
 pub(crate) fn start(resolver: &Arc<Resolver>) -> impl Future<Output = ()> + use<> {
     let mut forwarders = Vec::new();
-    for DnsRedirect { nameserver, listener } in resolver.client.conf.redirects() {
+    for DnsRedirect { nameserver, listener } in DnsRedirect::all(&resolver.conf) {
         match bind(listener) {
             Ok(socket) => forwarders.push(serve(Arc::clone(resolver), socket, nameserver)),
             Err(error) => {
@@ -60,7 +61,7 @@ pub(super) async fn serve(resolver: Arc<Resolver>, socket: UdpSocket, nameserver
         pending.push_back(tokio::spawn(async move {
             let forward = async {
                 let response =
-                    timeout(FORWARD_TIMEOUT, resolver.client.exchange_udp(nameserver, &query)).await??;
+                    timeout(FORWARD_TIMEOUT, forward_udp(nameserver, resolver.mark, &query)).await??;
                 learn(&resolver, &response);
                 socket.send_to(&response, from).await
             };
@@ -78,7 +79,7 @@ fn learn(resolver: &Resolver, response: &[u8]) {
     let [question] = &response.queries[..] else { return };
     let (name, addresses) = (question.name.to_ascii().to_ascii_lowercase(), addresses(&response));
     let name = name.trim_end_matches('.');
-    let search = resolver.client.conf.search.iter();
+    let search = resolver.conf.search.iter();
     for name in
         search.filter_map(|domain| name.strip_suffix(domain.as_str())?.strip_suffix('.')).chain([name])
     {

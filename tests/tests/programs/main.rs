@@ -17,5 +17,6 @@ mod older_releases;
 mod packages;
 mod pages;
 mod peers;
+mod resolver;
 mod routes;
 mod sessions;

@@ -53,9 +53,9 @@ pub async fn run(args: CallArgs) -> Result<()> {
 
 /// Resolves a `HOST:PORT` to its first address.
 pub(super) async fn resolve(target: &str) -> Result<SocketAddr> {
-    let found = tokio::net::lookup_host(target).await;
-    let mut found = found.with_context(|| format!("cannot resolve {target}"))?;
-    found.next().with_context(|| format!("{target} has no address"))
+    let found = sealane_runtime::dns::resolve_authority(target).await;
+    let found = found.with_context(|| format!("cannot resolve {target}"))?;
+    found.first().copied().with_context(|| format!("{target} has no address"))
 }
 
 /// Formats the tally: one line per application that responded, and one with the failure count and the first error.

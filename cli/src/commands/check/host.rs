@@ -152,14 +152,14 @@ async fn check_reachable(egress: &Egress, target: &EgressTarget) -> Vec<CheckRes
     let mut checks = Vec::new();
     let through = egress.describe_route(target);
     if through.is_empty() && target.host.parse::<std::net::IpAddr>().is_err() {
-        let found = timeout(STEP_TIMEOUT, tokio::net::lookup_host((target.host.as_str(), target.port))).await;
-        let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        match found.map(|mut addresses| addresses.next()) {
-            Ok(Some(address)) => {
-                checks.push(CheckResult::passed(format!("{} resolves to {}", target.host, address.ip())));
+        match sealane_runtime::egress::resolve_cached(&target.host).await {
+            Ok(addresses) => {
+                let resolved =
+                    addresses.first().map(|first| format!("{} resolves to {}", target.host, first.ip()));
+                checks.extend(resolved.map(CheckResult::passed));
             }
-            Ok(None) | Err(_) => {
-                let hint = "check the name, and /etc/resolv.conf of this machine";
+            Err(error) => {
+                let hint = sealane_runtime::error_text::describe_io_error(&error);
                 return vec![CheckResult::failed(format!("DNS has no address for {}", target.host), hint)];
             }
         }
@@ -214,7 +214,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_is_free_or_reached() {
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        // This socket does not listen. It keeps other tests from getting the port after the listener has stopped.
+        let reservation = tokio::net::TcpSocket::new_v4().unwrap();
+        reservation.set_reuseaddr(true).unwrap();
+        reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let taken = TcpListener::bind(reservation.local_addr().unwrap()).unwrap();
         let address = taken.local_addr().unwrap();
         let target = EgressTarget { host: "127.0.0.1".to_owned(), port: address.port(), tls: true };
         let results = |groups: Vec<CheckGroup>| {

@@ -129,7 +129,7 @@ fn backend_check(share: &BackendShare) -> CheckResult {
 async fn prepare_get(url: &UrlRequest, args: &UrlCheckArgs) -> Result<reqwest::RequestBuilder> {
     // This fails only if a provider is installed already.
     let _ = web_client_provider().install_default();
-    let mut builder = reqwest::Client::builder()
+    let mut builder = crate::http_resolver::client_builder()
         .user_agent("sealane")
         .http1_only()
         .redirect(reqwest::redirect::Policy::none())

@@ -1,4 +1,4 @@
-//! A DNS cache in front of the system resolver.
+//! A DNS cache in front of a resolver.
 //!
 //! Invariants: once a name has resolved, its last answer stays available, also while name servers fail or are silent. Lookups run
 //! in the background, one at a time for each name, and finish even if their caller gives up.
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// The minimum time between the starts of two lookups of a name. The system resolver does not report TTLs.
+/// The minimum time between the starts of two lookups of a name. TTLs are ignored.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the start of a DNS lookup [`DnsCache::resolve_fresh`] still waits for it, if the name has cached
 /// addresses.
@@ -54,12 +54,11 @@ impl std::fmt::Debug for DnsCache {
 }
 
 impl DnsCache {
-    /// The cache of this process, backed by the system resolver.
+    /// The cache of this process, backed by [`crate::dns::resolve`].
     #[must_use]
     pub fn system() -> &'static Self {
-        static SYSTEM: LazyLock<DnsCache> = LazyLock::new(|| {
-            DnsCache::new(|name| async move { Ok(tokio::net::lookup_host((name, 0)).await?.collect()) })
-        });
+        static SYSTEM: LazyLock<DnsCache> =
+            LazyLock::new(|| DnsCache::new(|name| async move { crate::dns::resolve(&name, 0).await }));
         &SYSTEM
     }
 

@@ -4,7 +4,7 @@
 //! the port of HTTP/3.
 
 use super::*;
-use crate::resolv_conf::DNS_PORT;
+use sealane_core::net::resolv_conf::DNS_PORT;
 
 pub(super) const UDP_CHAIN: &str = "udp-egress";
 const UDP: u8 = 17;
