@@ -4,6 +4,9 @@ use sealane_client::output;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+/// A step that takes longer is reported as slow. That does not fail the demo.
+const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(20);
+
 /// Prints the demo's progress. Callers must verify each claim (a statement about the mesh's behavior) before they print it.
 #[derive(Debug)]
 pub struct DemoConsole {
@@ -11,6 +14,7 @@ pub struct DemoConsole {
     stdout: bool,
     colours: bool,
     steps: u32,
+    step_start: Option<Instant>,
     measured: Vec<[String; 2]>,
 }
 
@@ -19,13 +23,27 @@ impl DemoConsole {
     #[must_use]
     pub fn stdout() -> Self {
         let colours = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        DemoConsole { start: Instant::now(), stdout: true, colours, steps: 0, measured: Vec::new() }
+        DemoConsole {
+            start: Instant::now(),
+            stdout: true,
+            colours,
+            steps: 0,
+            step_start: None,
+            measured: Vec::new(),
+        }
     }
 
     /// A console that prints nothing, for tests.
     #[must_use]
     pub fn silent() -> Self {
-        DemoConsole { start: Instant::now(), stdout: false, colours: false, steps: 0, measured: Vec::new() }
+        DemoConsole {
+            start: Instant::now(),
+            stdout: false,
+            colours: false,
+            steps: 0,
+            step_start: None,
+            measured: Vec::new(),
+        }
     }
 
     /// How long the demo has been running.
@@ -36,9 +54,17 @@ impl DemoConsole {
 
     /// Prints the title of the next demo step.
     pub fn step(&mut self, title: &str) {
+        self.end_step();
         self.steps += 1;
+        self.step_start = Some(Instant::now());
         let text = self.paint("1", &format!("{:>2}  {title}", self.steps));
         self.print(&format!("\n{text}"));
+    }
+
+    fn end_step(&mut self) {
+        if let Some(note) = self.step_start.take().and_then(|start| slow_step_note(start.elapsed())) {
+            self.note(&note);
+        }
     }
 
     /// Prints a note.
@@ -67,6 +93,7 @@ impl DemoConsole {
 
     /// Prints the table of all measurements.
     pub fn summary(&mut self) {
+        self.end_step();
         let total = format_duration(self.start.elapsed());
         self.measure("the whole demo", total);
         let table = output::table(["measured", "value"], self.measured.clone());
@@ -87,6 +114,11 @@ impl DemoConsole {
     }
 }
 
+fn slow_step_note(took: Duration) -> Option<String> {
+    (took > SLOW_STEP_THRESHOLD)
+        .then(|| format!("this step was slow ({}): the machine may be busy", format_duration(took)))
+}
+
 /// Formats a duration in a suitable unit.
 #[must_use]
 pub fn format_duration(time: Duration) -> String {
@@ -96,5 +128,17 @@ pub fn format_duration(time: Duration) -> String {
         format!("{} ms", time.as_millis())
     } else {
         format!("{:.2} s", time.as_secs_f64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_slow_step_gets_a_note() {
+        assert_eq!(slow_step_note(SLOW_STEP_THRESHOLD), None);
+        let note = slow_step_note(Duration::from_secs(31));
+        assert_eq!(note.as_deref(), Some("this step was slow (31.00 s): the machine may be busy"));
     }
 }

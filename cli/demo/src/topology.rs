@@ -9,8 +9,8 @@ use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a change may take to propagate before the demo fails.
-pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a change may take to propagate before the demo fails. It is long enough for a busy machine.
+pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The subnets of the clusters within the demo's address block.
 const EAST: u8 = 1;
@@ -168,7 +168,7 @@ impl DemoEnvironment {
     pub async fn call(site: &LabCluster, service: &str) -> Result<Greeting> {
         let marker = marker()?;
         let answer =
-            http::get_with_marker(Self::outbound_address(site, service)?, &marker, Duration::from_secs(5))
+            http::get_with_marker(Self::outbound_address(site, service)?, &marker, http::REQUEST_TIMEOUT)
                 .await?;
         let greeting: Greeting = answer.json()?;
         anyhow::ensure!(

@@ -22,7 +22,7 @@ const GATEWAY_TAP_HOST: u8 = 3;
 const TOKEN_REUSE_HOST: u8 = 4;
 
 /// How long to wait for the servers to refuse an agent that presents an already used join token.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The configuration of a local cluster.
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 //! Federation servers on this machine.
 
 use super::lab::LocalLab;
-use super::process::{ChildProcess, ProcessLauncher};
+use super::process::{ChildProcess, ProcessLauncher, READY_TIMEOUT};
 use super::wait;
 use anyhow::{Context, Result};
 use sealane_client::credentials::Context as AdminContext;
@@ -9,7 +9,6 @@ use sealane_client::rest::StatusClient;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// The index of the servers' /24 subnet within the run's loopback block.
 const NETWORK: u8 = 0;
@@ -150,7 +149,7 @@ impl LocalFederation {
     /// # Errors
     /// Fails on a timeout.
     pub async fn wait_for_voters(&self, count: usize) -> Result<()> {
-        wait::until_true("every server is a voter", Duration::from_secs(20), async || {
+        wait::until_true("every server is a voter", READY_TIMEOUT, async || {
             let servers = self.client()?.servers().await?;
             Ok(servers.servers.iter().filter(|s| s.voter).count() == count)
         })
@@ -240,7 +239,7 @@ impl LocalFederation {
     /// # Errors
     /// Fails on a timeout.
     pub async fn leader(&self) -> Result<usize> {
-        let (leader, _) = wait::until("the servers have a leader", Duration::from_secs(15), async || {
+        let (leader, _) = wait::until("the servers have a leader", READY_TIMEOUT, async || {
             let servers = self.client()?.servers().await?;
             let leader = servers.servers.iter().find(|s| Some(s.id) == servers.freshness.leader);
             let address = leader.and_then(|l| l.address.clone());

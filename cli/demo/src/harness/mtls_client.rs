@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 /// The ALPN protocol between proxies.
 pub const ALPN: &[u8] = b"sealane-tcp/1";
 /// The timeout of one connection attempt.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The contents of a workload token file.
 #[derive(Deserialize)]

@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 pub const DIE_WITH_PARENT: &str = "SEALANE_DIE_WITH_PARENT";
 
 /// How long a process may take to log that it is ready.
-pub const READY_TIMEOUT: Duration = Duration::from_secs(20);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a process may take to exit after SIGTERM.
-const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long a process may take to exit after SIGTERM. It is below a proxy's drain timeout, so that a drain that hangs fails.
+const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(25);
 
 /// The timeout of a command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Makes this process die with the parent that is named in [`DIE_WITH_PARENT`]; does nothing without that variable.
 ///

@@ -13,6 +13,8 @@ use tokio::task::JoinHandle;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of failure reasons kept.
 const MAX_FAILURES: usize = 100;
+/// A claim that no request fails needs more responses than this.
+const MIN_RESPONSES: u64 = 100;
 
 /// The counts of a traffic generator's successful and failed requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,6 +75,21 @@ impl TrafficGenerator {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Whether a request has failed, or enough have succeeded to claim that none fails.
+    #[must_use]
+    pub fn is_conclusive(&self) -> bool {
+        let tally = self.so_far();
+        tally.failed > 0 || tally.answered() > MIN_RESPONSES
+    }
+
+    /// Stops once the results are conclusive, which takes longer on a busy machine. The requests' timeout bounds the wait.
+    pub async fn stop_when_conclusive(self) -> RequestTally {
+        while !self.is_conclusive() {
+            tokio::time::sleep(REQUEST_INTERVAL).await;
+        }
+        self.stop().await
+    }
+
     /// Stops after the request in flight, and returns the results.
     pub async fn stop(self) -> RequestTally {
         let _turn = self.pause().await;
@@ -90,7 +107,7 @@ async fn run(address: SocketAddr, tally: Arc<Mutex<RequestTally>>, request_lock:
     for number in 0u64.. {
         let marker = format!("traffic-{number}");
         let guard = request_lock.lock().await;
-        let answer = http::get_with_marker(address, &marker, Duration::from_secs(5))
+        let answer = http::get_with_marker(address, &marker, http::REQUEST_TIMEOUT)
             .await
             .and_then(|a| a.json::<Greeting>());
         {

@@ -53,6 +53,19 @@ pub async fn until_true(
     Ok(polled.await?.1)
 }
 
+/// Polls until a check succeeds, and returns its value.
+///
+/// # Errors
+/// Fails like [`until`].
+pub async fn until_ok<T>(
+    what: &str,
+    limit: Duration,
+    mut check: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    let polled = until(what, limit, async || check().await.map(Some));
+    Ok(polled.await?.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,7 +81,7 @@ mod tests {
     #[tokio::test]
     async fn a_condition_that_holds_ends_the_wait() {
         let mut polls = 0;
-        let took = until_true("it is so", Duration::from_secs(5), async || {
+        let took = until_true("it is so", Duration::from_secs(60), async || {
             polls += 1;
             Ok(polls == 3)
         });

@@ -8,7 +8,6 @@ use crate::harness::{LabCluster, LocalPod, RecordingRelay, inspect, wait};
 use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 /// The number of requests whose connections are inspected.
 const REQUESTS: u64 = 10;
@@ -99,7 +98,7 @@ pub async fn ciphertext_only(world: &mut DemoEnvironment, console: &mut DemoCons
     let address = DemoEnvironment::outbound_address(&world.east, "echo")?;
     for _ in 0..REQUESTS {
         let greeting: Greeting =
-            http::get_with_marker(address, &marker, Duration::from_secs(5)).await?.json()?;
+            http::get_with_marker(address, &marker, http::REQUEST_TIMEOUT).await?.json()?;
         ensure!(greeting.marker.as_deref() == Some(&marker), "the response did not echo the marker");
     }
     for (position, relay) in [("before", before), ("behind", behind)] {
@@ -124,7 +123,7 @@ pub async fn ciphertext_only(world: &mut DemoEnvironment, console: &mut DemoCons
 async fn assert_recorder_finds_plaintext(site: &LabCluster, pod: &LocalPod, marker: &str) -> Result<()> {
     let app = SocketAddr::from((pod.spec.address, pod.spec.app.context("the pod has no application")?));
     let relay = RecordingRelay::start(SocketAddr::new(site.gateway_listen().ip(), 0), app).await?;
-    http::get_with_marker(relay.address(), marker, Duration::from_secs(5)).await?;
+    http::get_with_marker(relay.address(), marker, http::REQUEST_TIMEOUT).await?;
     ensure!(
         relay.search(marker.as_bytes())?.found,
         "the recorder missed a marker that was sent in plaintext"

@@ -2,7 +2,6 @@
 //! other clusters drop its endpoints.
 
 use crate::console::{DemoConsole, format_duration};
-use crate::harness::traffic::RequestTally;
 use crate::harness::{TrafficGenerator, inspect, wait};
 use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
@@ -31,9 +30,7 @@ pub async fn agent_killed(
     })
     .await?;
     console.timed("the lease expired", "lease expired after an agent's death", lapsed);
-    // A busy machine needs longer for enough requests.
-    let needs_more = |tally: RequestTally| tally.failed == 0 && tally.answered() <= 100;
-    while killed.elapsed() < lapsed + margin || needs_more(traffic.so_far()) {
+    while killed.elapsed() < lapsed + margin || !traffic.is_conclusive() {
         assert_not_withdrawn(world).await?;
         tokio::time::sleep(wait::POLL_INTERVAL).await;
     }

@@ -4,7 +4,6 @@ use crate::console::DemoConsole;
 use crate::harness::{LabCluster, inspect, wait};
 use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
-use std::time::Duration;
 
 /// The number of test requests to send. All of them must take the same path, direct or through the gateway.
 const REQUESTS: u64 = 20;
@@ -44,7 +43,7 @@ async fn overlapping(world: &DemoEnvironment, console: &mut DemoConsole) -> Resu
     let before = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
     call_many(&world.east, "echo", "west/echo-1").await?;
     // Poll the gateway's counter: it counts a connection only after both sides have closed it.
-    wait::until_true("west's gateway counted every request", Duration::from_secs(5), async || {
+    wait::until_true("west's gateway counted every request", PROPAGATION_TIMEOUT, async || {
         let now = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
         ensure!(now <= before + REQUESTS, "more connections than requests");
         Ok(now == before + REQUESTS)

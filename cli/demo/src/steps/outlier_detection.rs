@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// After this many successful responses in a row from one cluster, that cluster has the traffic.
 pub(super) const CONSECUTIVE_RESPONSES: u32 = 20;
-/// How long the traffic may take to move. It covers the backoff of an ejected pod on a busy machine.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Calls `cart` from the meshed pod in `east`. Needs that pod from the balancing step, and the exports of the failover step.
 ///
@@ -59,14 +57,15 @@ pub(super) async fn call_until_served_by(
     count: u32,
 ) -> Result<TrafficShift> {
     let (mut failed, mut consecutive) = (0, 0);
-    let took = wait::until_true(&format!("{cluster} answers the requests"), FAILOVER_TIMEOUT, async || {
-        let greeting =
-            connection.get_with_marker("outlier").await.and_then(|response| response.json::<Greeting>());
-        let is_served = greeting.as_ref().is_ok_and(|greeting| greeting.cluster == cluster);
-        consecutive = if is_served { consecutive + 1 } else { 0 };
-        failed += u32::from(greeting.is_err());
-        greeting.map(|_| consecutive >= count)
-    })
-    .await?;
+    let took =
+        wait::until_true(&format!("{cluster} answers the requests"), PROPAGATION_TIMEOUT, async || {
+            let greeting =
+                connection.get_with_marker("outlier").await.and_then(|response| response.json::<Greeting>());
+            let is_served = greeting.as_ref().is_ok_and(|greeting| greeting.cluster == cluster);
+            consecutive = if is_served { consecutive + 1 } else { 0 };
+            failed += u32::from(greeting.is_err());
+            greeting.map(|_| consecutive >= count)
+        })
+        .await?;
     Ok(TrafficShift { failed, took })
 }
