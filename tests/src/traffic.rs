@@ -195,7 +195,10 @@ mod tests {
 
     #[tokio::test]
     async fn refused_query_is_retried_once_and_then_fails() {
-        let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap().local_addr().unwrap();
+        // A socket that is connected to itself keeps its port, and the kernel refuses all other senders.
+        let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let closed = reservation.local_addr().unwrap();
+        reservation.connect(closed).await.unwrap();
         let request = TrafficRequest::resolve(closed, "echo.shop.svc.clusterset.local.").unwrap();
         let error = request.once().await.err().unwrap().to_string();
         assert!(error.ends_with("which was new; a refusal to the second attempt"), "{error}");

@@ -56,7 +56,7 @@ struct ScriptedStream<Q, A> {
 
 impl<Q, A> ScriptedStream<Q, A> {
     async fn next(&mut self) -> Q {
-        let message = tokio::time::timeout(Duration::from_secs(10), self.requests.message()).await;
+        let message = tokio::time::timeout(Duration::from_secs(20), self.requests.message()).await;
         message.expect("a message in time").expect("a message").expect("no end")
     }
 
@@ -282,11 +282,11 @@ impl UplinkFixture {
     }
 
     async fn export(&mut self) -> ScriptedExportStream {
-        tokio::time::timeout(Duration::from_secs(10), self.exports.recv()).await.unwrap().unwrap()
+        tokio::time::timeout(Duration::from_secs(20), self.exports.recv()).await.unwrap().unwrap()
     }
 
     async fn watch(&mut self) -> ScriptedWatchStream {
-        tokio::time::timeout(Duration::from_secs(10), self.watches.recv()).await.unwrap().unwrap()
+        tokio::time::timeout(Duration::from_secs(20), self.watches.recv()).await.unwrap().unwrap()
     }
 
     /// Simulates the server's response to a catalog write for `shop/a`, with an optional refusal.

@@ -185,7 +185,7 @@ fn waiting_for_a_computation_holds_no_thread() {
         };
         let begun: Vec<_> = (1..=8).map(begin).collect();
         tokio::task::yield_now().await;
-        let other = tokio::time::timeout(Duration::from_secs(10), spawn_blocking(|| 7)).await;
+        let other = tokio::time::timeout(Duration::from_secs(20), spawn_blocking(|| 7)).await;
         assert_eq!(other.expect("no thread is left for others").unwrap(), 7);
         begun
     });

@@ -167,6 +167,9 @@ impl HttpsClient {
             .header(header::USER_AGENT, USER_AGENT)
             .body(Full::new(posted.unwrap_or_default()))
             .map_err(|_| HttpsError::InvalidUrl)?;
+        if addresses.is_none() {
+            self.egress.resolve_next_hop(&target).await.map_err(|error| connect_error(&error))?;
+        }
         let connected = timeout(self.connect_timeout, self.connect_tls(&target, addresses)).await;
         let stream = connected.map_err(|_| {
             HttpsError::ConnectTimeout(self.egress.describe_route(&target), self.connect_timeout)
@@ -356,8 +359,10 @@ mod tests {
         let url = format!("https://{}", silent.local_addr().unwrap());
         let hasty = HttpsClient { connect_timeout: Duration::from_secs(1), ..client.clone() };
         assert_eq!(hasty.get(&url).await.unwrap_err().to_string(), "no connection within 1 s");
-        drop(silent);
-        let away = hasty.get(&url).await.unwrap_err().to_string();
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let url = format!("https://{}", closed.local_addr().unwrap());
+        let away = client.get(&url).await.unwrap_err().to_string();
         assert!(away.starts_with("connection refused"), "{away}");
     }
 }

@@ -277,7 +277,7 @@ impl AppFixture {
 
     /// Arguments for a proxy with a free port for each listener.
     async fn args(&self, extra: &[&str]) -> (Args, SocketAddr) {
-        let (_, admin) = listener().await;
+        let admin = closed_address();
         let state = self.directory.path().join("state");
         let (admin_text, inbound) = (admin.to_string(), SocketAddr::new(LOCALHOST, 0).to_string());
         let fixed = [

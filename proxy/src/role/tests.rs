@@ -29,6 +29,7 @@ use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey};
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, CandidateRoute, Import};
 use sealane_trust::tls::TlsIdentity;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::net::{IpAddr, Ipv4Addr};
@@ -100,19 +101,25 @@ pub(crate) fn names(all: &[&str]) -> BTreeSet<ClusterName> {
     all.iter().map(|n| name(n)).collect()
 }
 
-/// A listener on a free port.
+thread_local! {
+    /// Bound sockets that do not listen. They reserve their ports until the test's thread ends.
+    static PORT_RESERVATIONS: RefCell<Vec<tokio::net::TcpSocket>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A listener on a port that stays reserved for this test after the listener is closed.
 pub(crate) async fn listener() -> (TcpListener, SocketAddr) {
-    let listener = TcpListener::bind((LOCALHOST, 0)).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    (listener, address)
+    let address = closed_address();
+    (TcpListener::bind(address).await.unwrap(), address)
 }
 
 /// An address without a listener. The kernel gives its port to no other test, but the caller can bind it with `SO_REUSEADDR`.
 pub(crate) fn closed_address() -> SocketAddr {
-    let reservation = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    let reservation = tokio::net::TcpSocket::new_v4().unwrap();
     reservation.set_reuseaddr(true).unwrap();
     reservation.bind(SocketAddr::new(LOCALHOST, 0)).unwrap();
-    reservation.local_addr().unwrap()
+    let address = reservation.local_addr().unwrap();
+    PORT_RESERVATIONS.with_borrow_mut(|all| all.push(reservation));
+    address
 }
 
 /// A cluster with its CA.

@@ -205,6 +205,20 @@ pub(crate) async fn run_capture_test(metrics: Arc<ProxyMetrics>, target: Capture
 mod tests {
     use super::*;
     use crate::role::tests::{closed_address, listener};
+    use std::net::UdpSocket;
+
+    /// A source port that the test owns while it keeps the UDP socket.
+    ///
+    /// The self-test binds all addresses without `SO_REUSEADDR`, so no TCP socket can reserve its port. Instead the port is below
+    /// the range that the kernel assigns, and the UDP port of the same number is the lock between tests.
+    fn source_port() -> (NonZeroU16, UdpSocket) {
+        let reserve = |port: u16| {
+            let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
+            TcpSocket::new_v4().ok()?.bind((Ipv4Addr::UNSPECIFIED, port).into()).ok()?;
+            Some((NonZeroU16::new(port)?, lock))
+        };
+        (12_000..13_000).find_map(reserve).unwrap()
+    }
 
     #[test]
     fn missing_service_address_does_not_prevent_start() {
@@ -220,7 +234,7 @@ mod tests {
 
     #[tokio::test]
     async fn captured_test_connection_passes_and_others_are_ignored() {
-        let (capture_test, from) = (Arc::new(CaptureTest::default()), listener().await.1.port());
+        let (capture_test, (from, _lock)) = (Arc::new(CaptureTest::default()), source_port());
         let (captured, service) = listener().await;
         let accepting = Arc::clone(&capture_test);
         let accepted = tokio::spawn(async move {
@@ -232,15 +246,13 @@ mod tests {
                 accepting.claim_test_connection(from, Some(service)),
             )
         });
-        let from = NonZeroU16::new(from).unwrap();
         assert_eq!(capture_test.attempt(from, service).await, Some(TestOutcome::Captured));
         assert_eq!(accepted.await.unwrap(), (false, true, false));
     }
 
     #[tokio::test]
     async fn a_rewritten_service_address_is_reported() {
-        let (metrics, from) =
-            (Arc::new(ProxyMetrics::new()), NonZeroU16::new(listener().await.1.port()).unwrap());
+        let (metrics, (from, _lock)) = (Arc::new(ProxyMetrics::new()), source_port());
         let ((captured, service), mut changes) = (listener().await, metrics.capture_test.changes());
         tokio::spawn(run_capture_test(
             Arc::clone(&metrics),
@@ -255,8 +267,7 @@ mod tests {
 
     #[tokio::test]
     async fn uncaptured_test_connection_does_not_pass() {
-        let (capture_test, from) =
-            (CaptureTest::default(), NonZeroU16::new(listener().await.1.port()).unwrap());
+        let (capture_test, (from, _lock)) = (CaptureTest::default(), source_port());
         assert_eq!(capture_test.attempt(from, closed_address()).await, Some(TestOutcome::Missed));
     }
 }

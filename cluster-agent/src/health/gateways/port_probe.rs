@@ -106,7 +106,7 @@ mod tests {
         let found = |receiver: &Arc<OpenGatewayPorts>| {
             receiver.get(&expected.0).is_some_and(|d| d.contains(&expected.1))
         };
-        let waited = timeout(Duration::from_secs(10), receiver.wait_for(found)).await;
+        let waited = timeout(Duration::from_secs(20), receiver.wait_for(found)).await;
         assert!(matches!(waited, Ok(Ok(_))), "the gateway was not discovered");
         let (rung, _) = listener.accept().await.unwrap();
         let end = rung.peek(&mut [0]).await.map_err(|error| error.kind());

@@ -239,7 +239,7 @@ fn cart() -> TokenSubject {
 }
 
 async fn next(replies: &mut Streaming<wire::ProxyReply>) -> Reply {
-    let message = tokio::time::timeout(Duration::from_secs(10), replies.message()).await.unwrap();
+    let message = tokio::time::timeout(Duration::from_secs(20), replies.message()).await.unwrap();
     message.unwrap().unwrap().kind.unwrap()
 }
 

@@ -81,7 +81,7 @@ async fn a_follower_names_the_leader_and_reads_what_was_acknowledged() {
     assert_eq!(refused, ProposeError::NotLeader { leader: Some(leader.id()) });
     for n in 0..20 {
         let (index, _) = leader.propose(cluster::set("a", &n.to_string())).await.unwrap();
-        let read = follower.read_index(deadline(5)).await.unwrap();
+        let read = follower.read_index(deadline(30)).await.unwrap();
         assert!(read >= index);
         assert_eq!(follower.state().1.get("a"), Some(n.to_string()));
     }

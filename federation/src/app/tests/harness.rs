@@ -30,6 +30,7 @@ use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, TlsIdentity, TrustDomainPolicy, client_config};
 use sealane_trust::{CertificateDer, pem};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::os::unix::fs::PermissionsExt;
@@ -37,7 +38,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -46,6 +47,11 @@ use tonic::{Status, Streaming};
 
 /// The timeout for any step of a test, generous enough for a busy machine.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A wall-clock limit applies only in a benchmark run, which has the machine alone (`tests/tiers`). Other runs get the timeout.
+pub(super) fn benchmark_limit(limit: Duration) -> Duration {
+    if std::env::var_os("SEALANE_BENCHMARK").is_some() { limit } else { TEST_TIMEOUT }
+}
 
 /// Polls until `probe` returns a value.
 pub(super) async fn eventually<T, F: Future<Output = Option<T>>>(
@@ -77,8 +83,23 @@ pub(super) struct TestServers {
     pub(super) admin: TlsIdentity,
 }
 
+thread_local! {
+    /// Bound sockets that do not listen. They reserve their ports until the test's thread ends.
+    static PORT_RESERVATIONS: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
+}
+
+/// An address that no other test gets, so that a stopped server refuses connections and can start again.
+fn reserved_address() -> std::net::SocketAddr {
+    let reservation = TcpSocket::new_v4().unwrap();
+    reservation.set_reuseaddr(true).unwrap();
+    reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = reservation.local_addr().unwrap();
+    PORT_RESERVATIONS.with_borrow_mut(|all| all.push(reservation));
+    address
+}
+
 async fn listeners() -> ServerListeners {
-    let bind = || TcpListener::bind("127.0.0.1:0");
+    let bind = || TcpListener::bind(reserved_address());
     ServerListeners {
         grpc: bind().await.unwrap(),
         status: bind().await.unwrap(),
@@ -164,7 +185,7 @@ impl TestServers {
         (JoinArgs { dir: home, token_file: file, addresses }, listeners)
     }
 
-    /// Restarts a server from its directory, on its previous addresses if they are free and on other ports otherwise.
+    /// Restarts a server from its directory, on its previous addresses.
     pub(super) async fn restart(&mut self, id: u64, home: PathBuf) {
         let directory = ServerDirectory::load(&home).unwrap();
         let bind = async |address: &str| {

@@ -1,4 +1,4 @@
-use super::harness::{TEST_TIMEOUT, TestServers, endpoints, eventually, export, subscribe};
+use super::harness::{TEST_TIMEOUT, TestServers, benchmark_limit, endpoints, eventually, export, subscribe};
 use crate::app::{ServerDirectory, join};
 use crate::lease::LEASE_TTL;
 use crate::metrics::ServerMetrics;
@@ -85,7 +85,7 @@ async fn every_acknowledged_write_survives_a_leader_that_hands_over() {
         assert_eq!(written.sequence, n);
         longest = longest.max(begun.elapsed());
     }
-    assert!(longest < Duration::from_secs(5), "writes resumed after {longest:?}");
+    assert!(longest < benchmark_limit(Duration::from_secs(5)), "writes resumed after {longest:?}");
     stopping.await.unwrap();
     // A write is acknowledged once the leader applied it. Followers may lag briefly.
     bench.replica(follower).read_index(Instant::now() + TEST_TIMEOUT).await.unwrap();

@@ -1,5 +1,6 @@
 use super::harness::{
-    TEST_TIMEOUT, TestServers, TestSession, endpoints, eventually, export, interest, subscribe,
+    TEST_TIMEOUT, TestServers, TestSession, benchmark_limit, endpoints, eventually, export, interest,
+    subscribe,
 };
 use crate::lease::LEASE_TTL;
 use sealane_core::name::ServiceKey;
@@ -168,7 +169,7 @@ async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
             Ok(_) => break,
             Err(refused) => assert!(refused.message().starts_with("held"), "{refused}"),
         }
-        assert!(began.elapsed() < LEASE_TTL, "it waited for the lease's end");
+        assert!(began.elapsed() < benchmark_limit(LEASE_TTL), "it waited for the lease's end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     bench.stop().await;

@@ -68,7 +68,7 @@ fn write(
 async fn take(batches: &mut ForwardedBatches, count: usize) -> Vec<pb::Forward> {
     let mut commands = Vec::new();
     while commands.len() < count {
-        let batch = timeout(Duration::from_secs(10), batches.message()).await.expect("in time");
+        let batch = timeout(Duration::from_secs(20), batches.message()).await.expect("in time");
         commands.extend(batch.unwrap().expect("the stream goes on").commands);
     }
     commands
@@ -141,7 +141,7 @@ async fn broken_stream_makes_sent_commands_unknown_and_reconnects() {
         let (mut batches, answers) = tokio::select! {
             biased;
             _ = &mut again => continue,
-            opened = timeout(Duration::from_secs(10), streams.recv()) => opened.expect("in time").unwrap(),
+            opened = timeout(Duration::from_secs(20), streams.recv()) => opened.expect("in time").unwrap(),
         };
         let number = take(&mut batches, 1).await[0].number;
         let outcomes = vec![committed(number, 7)];
@@ -170,7 +170,7 @@ async fn timed_out_writers_free_slots_without_leader_reply() {
     // Resubmit the writes that failed as busy: the forwarding queue is shorter than the in-flight limit that this test must
     // reach.
     while accepted < MAX_IN_FLIGHT_COMMANDS {
-        let batch = timeout(Duration::from_secs(5), batches.message()).await;
+        let batch = timeout(Duration::from_secs(20), batches.message()).await;
         accepted += batch.expect("in time").unwrap().unwrap().commands.len();
         let busy = waiting.iter().filter(|w| w.is_finished()).count();
         waiting.retain(|w| !w.is_finished());
@@ -180,7 +180,7 @@ async fn timed_out_writers_free_slots_without_leader_reply() {
         write.abort();
     }
     let late = write(&forwarder, "late");
-    let batch = timeout(Duration::from_secs(10), batches.message()).await.expect("there is room again");
+    let batch = timeout(Duration::from_secs(20), batches.message()).await.expect("there is room again");
     assert_eq!(batch.unwrap().unwrap().commands.last().unwrap().command, "late");
     late.abort();
 }

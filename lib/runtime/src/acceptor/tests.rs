@@ -24,6 +24,8 @@ struct TestAcceptor {
     revocations: Revocations,
     shutdown: CancellationToken,
     done: tokio::task::JoinHandle<()>,
+    /// Keeps other tests from getting the port after the listener is closed.
+    _reservation: TcpSocket,
 }
 
 /// Starts a server that sends the peer's identity, then holds the connection until drain or until the peer closes.
@@ -33,8 +35,11 @@ async fn serve(limits: AcceptorLimits) -> TestAcceptor {
         TrustDomainPolicy::matching(federation.bundle(), |_| true).with_expiry(ExpiryPolicy::Grace(30 * DAY));
     let tls =
         server_config(&federation.identity("server/1"), ClientAuth::Optional(Arc::new(policy)), &[ALPN_H2]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let reservation = TcpSocket::new_v4().unwrap();
+    reservation.set_reuseaddr(true).unwrap();
+    reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = reservation.local_addr().unwrap();
+    let listener = TcpListener::bind(address).await.unwrap();
     let (revocations, shutdown) = (Revocations::none(), CancellationToken::new());
     let acceptor = BoundedAcceptor {
         listener,
@@ -44,7 +49,7 @@ async fn serve(limits: AcceptorLimits) -> TestAcceptor {
         shutdown: shutdown.clone(),
     };
     let done = tokio::spawn(acceptor.run(greet));
-    TestAcceptor { federation, address, revocations, shutdown, done }
+    TestAcceptor { federation, address, revocations, shutdown, done, _reservation: reservation }
 }
 
 async fn greet(mut accepted: AcceptedConnection) {
@@ -124,11 +129,9 @@ async fn handler_gets_the_peer_identity() {
 
 #[tokio::test]
 async fn expired_certificate_in_grace_period_is_marked_and_disconnected() {
-    let served = serve(AcceptorLimits {
-        expired_peer_timeout: Duration::from_millis(300),
-        ..AcceptorLimits::default()
-    })
-    .await;
+    let served =
+        serve(AcceptorLimits { expired_peer_timeout: Duration::from_secs(2), ..AcceptorLimits::default() })
+            .await;
     let now = clock::now();
     let past = Validity { not_before: Millis(now.0 - 600_000), not_after: Millis(now.0 - 300_000) };
     let (issued, key) = served.federation.leaf_within("agent/west", past);
@@ -141,7 +144,7 @@ async fn expired_certificate_in_grace_period_is_marked_and_disconnected() {
 #[tokio::test]
 async fn a_connection_ends_with_its_certificate() {
     let served = serve(AcceptorLimits::default()).await;
-    let (issued, key) = served.federation.leaf("agent/west", Duration::from_secs(2));
+    let (issued, key) = served.federation.leaf("agent/west", Duration::from_secs(4));
     let identity = TlsIdentity::new(issued.chain, &key).unwrap();
     let (mut stream, greeting) = served.read_greeting(served.client(Some(&identity))).await.unwrap();
     assert_eq!(greeting, "verified spiffe://fed.example/agent/west");

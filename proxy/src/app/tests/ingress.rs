@@ -146,7 +146,7 @@ async fn ports_and_health_follow_the_configuration() {
     ingress.change(echo_gateway(vec![listener_at(second, Tcp, "")], &[]).await).await;
     eventually("the port is reported", || ingress.report().1.contains(&format!("cannot listen on {second}")))
         .await;
-    assert!(TcpStream::connect(first).await.is_err());
+    eventually("the first port is closed", || std::net::TcpStream::connect(first).is_err()).await;
     assert_eq!(ingress.health("/healthz").await, 503);
     echo(&mut open).await.unwrap();
     drop(occupant);

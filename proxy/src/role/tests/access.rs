@@ -119,7 +119,7 @@ async fn ends_when_refused(carried: fn(ConfigItem) -> ConfigItem, before: usize)
             client.read_exact(&mut [0u8; 5]).await.unwrap();
         }
     }
-    let end = tokio::time::timeout(Duration::from_secs(5), client.read_u8()).await.unwrap();
+    let end = tokio::time::timeout(WAIT_TIMEOUT, client.read_u8()).await.unwrap();
     assert_ne!(
         end.unwrap_err().kind(),
         std::io::ErrorKind::UnexpectedEof,

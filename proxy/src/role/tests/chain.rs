@@ -143,7 +143,7 @@ async fn wait_closed(port: SocketAddr) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), refused).await.expect("the port closes");
+    tokio::time::timeout(WAIT_TIMEOUT, refused).await.expect("the port closes");
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn drain_accepts_nothing_new_and_lets_open_connections_finish() {
     client.read_to_string(&mut answer).await.unwrap();
     assert_eq!(answer, "late");
     drop(client);
-    tokio::time::timeout(Duration::from_secs(5), finish).await.expect("nothing is open").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, finish).await.expect("nothing is open").unwrap();
 }
 
 #[tokio::test]
@@ -185,7 +185,7 @@ async fn an_application_that_finishes_its_work_can_still_call_while_its_proxy_dr
     }
     assert!(!finish.is_finished());
     drop(work);
-    tokio::time::timeout(Duration::from_secs(5), finish).await.expect("nothing is open").unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, finish).await.expect("nothing is open").unwrap();
     wait_closed(chain.entry).await;
 }
 
@@ -220,7 +220,7 @@ async fn dead_application_fails_over_without_data_loss_and_recovers() {
     }
     serve_local(TcpListener::bind(local_app).await.unwrap());
     let back = async { while read_response(west.entry).await.as_deref() != Ok("east") {} };
-    tokio::time::timeout(Duration::from_secs(10), back).await.expect("the local one is tried again");
+    tokio::time::timeout(WAIT_TIMEOUT, back).await.expect("the local one is tried again");
 }
 
 /// Builds a test proxy chain whose gateway has two endpoints: a healthy one, and one that runs `application` behind the
@@ -420,7 +420,7 @@ async fn probes_verify_gateway_identity() {
             }
         }
     };
-    let down = tokio::time::timeout(Duration::from_secs(10), down).await.unwrap();
+    let down = tokio::time::timeout(WAIT_TIMEOUT, down).await.unwrap();
     assert!(down.error.contains("UnrecognisedName"), "{}", down.error);
 }
 

@@ -8,7 +8,7 @@ async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     stream.write_all(bytes).await.unwrap();
     let mut got = Vec::new();
     // Ignore a read error: the proxy may reset the connection after its TLS alert.
-    let _ = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut got)).await.unwrap();
+    let _ = tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_end(&mut got)).await.unwrap();
     got
 }
 
@@ -248,7 +248,7 @@ async fn a_removed_cluster_has_its_connections_ended_on_both_sides() {
         let mut byte = [0u8; 1];
         let ended =
             async { (client.read(&mut byte).await.is_err(), server.read(&mut [0u8; 1]).await.is_err()) };
-        let ended = tokio::time::timeout(Duration::from_secs(5), ended).await.unwrap();
+        let ended = tokio::time::timeout(WAIT_TIMEOUT, ended).await.unwrap();
         assert_eq!(ended, (true, true), "removed at server: {removed_at_server}");
     }
 }

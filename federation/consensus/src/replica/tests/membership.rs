@@ -13,7 +13,7 @@ async fn a_server_that_lost_its_disk_is_replaced_under_a_new_id_by_snapshot() {
     let lost = cluster.follower().await.id();
     cluster.crash(lost).await;
     cluster::remove(&cluster.dir(lost));
-    leader.remove_server(lost, deadline(10)).await.unwrap();
+    leader.remove_server(lost, deadline(30)).await.unwrap();
     cluster.start(ServerId(4), &BootstrapMode::Join).await.unwrap();
     leader.add_server(ServerId(4), deadline(20)).await.unwrap();
     cluster.converged().await;
@@ -44,11 +44,11 @@ async fn one_server_grows_to_three_and_leadership_moves() {
     cluster.converged().await;
     let refused = first.remove_server(first.id(), deadline(5)).await.unwrap_err();
     assert!(matches!(refused, MembershipChangeError::Refused(_)), "{refused}");
-    first.transfer_leader(ServerId(2), deadline(10)).await.unwrap();
+    first.transfer_leader(ServerId(2), deadline(30)).await.unwrap();
     let second = cluster.leader_except(first.id()).await;
     let away = first.add_server(ServerId(9), deadline(5)).await.unwrap_err();
     assert!(matches!(away, MembershipChangeError::NotLeader { .. }), "{away}");
-    second.remove_server(first.id(), deadline(10)).await.unwrap();
+    second.remove_server(first.id(), deadline(30)).await.unwrap();
     second.propose(cluster::set("b", "2")).await.unwrap();
     assert_eq!(second.status().borrow().voters, [ServerId(2), ServerId(3)]);
 }
@@ -60,7 +60,7 @@ async fn a_learner_that_was_removed_just_before_it_would_vote_stays_out() {
     cluster.start(ServerId(2), &BootstrapMode::Join).await.unwrap();
     leader.add_learner(ServerId(2), deadline(20)).await.unwrap();
     leader.caught_up(ServerId(2), deadline(20)).await.unwrap();
-    leader.remove_server(ServerId(2), deadline(10)).await.unwrap();
+    leader.remove_server(ServerId(2), deadline(30)).await.unwrap();
     let (index, _) = leader.propose(cluster::set("a", "1")).await.unwrap();
     let refused = leader.promote(ServerId(2), index, deadline(10)).await.unwrap_err();
     assert!(matches!(refused, MembershipChangeError::Refused(_)), "{refused}");

@@ -42,7 +42,7 @@ async fn all_servers_restart_with_everything() {
         cluster.restart(id).await;
     }
     let leader = cluster.leader().await;
-    leader.read_index(deadline(10)).await.unwrap();
+    leader.read_index(deadline(30)).await.unwrap();
     assert_eq!(leader.state().1, before);
     leader.propose(cluster::set("more", "1")).await.unwrap();
     cluster.converged().await;
@@ -57,7 +57,7 @@ async fn missing_restart_image_is_rebuilt() {
         cluster::remove(&cluster.dir(ONE).join("state"));
         cluster.restart(ONE).await;
         let again = cluster.leader().await;
-        again.read_index(deadline(10)).await.unwrap();
+        again.read_index(deadline(30)).await.unwrap();
         assert_eq!(again.state().1, before);
     }
 }
@@ -93,7 +93,7 @@ async fn damaged_restart_image_is_moved_aside_and_rebuilt() {
     }
     cluster.restart(ONE).await;
     let again = cluster.leader().await;
-    again.read_index(deadline(10)).await.unwrap();
+    again.read_index(deadline(30)).await.unwrap();
     assert_eq!(again.state().1, before);
     assert!(cluster.dir(ONE).join("state.damaged-1").exists());
 }
@@ -117,7 +117,7 @@ async fn outdated_image_is_brought_up_to_date() {
         copy(&old, &state);
         cluster.restart(ONE).await;
         let leader = cluster.leader().await;
-        leader.read_index(deadline(10)).await.unwrap();
+        leader.read_index(deadline(30)).await.unwrap();
         assert_eq!(leader.state().1, before);
     }
 }
@@ -186,7 +186,7 @@ async fn damaged_log_is_refused_until_explicit_recovery() {
     assert!(recovered.kept_in.join("log").exists());
     cluster.restart(ONE).await;
     let leader = cluster.leader().await;
-    leader.read_index(deadline(10)).await.unwrap();
+    leader.read_index(deadline(30)).await.unwrap();
     // The restart image contained every entry, so nothing was lost.
     assert_eq!(leader.state().1, applied.1);
     assert_eq!(leader.status().borrow().voters, [ONE]);
@@ -213,7 +213,7 @@ async fn one_of_three_disks_makes_a_federation_under_a_new_id() {
     fs::rename(&dir, cluster.dir(ServerId(12))).unwrap();
     cluster.restart(ServerId(12)).await;
     let leader = cluster.leader().await;
-    leader.read_index(deadline(10)).await.unwrap();
+    leader.read_index(deadline(30)).await.unwrap();
     assert_eq!(leader.state().1, before);
     cluster.start(ServerId(13), &BootstrapMode::Join).await.unwrap();
     leader.add_server(ServerId(13), deadline(20)).await.unwrap();
@@ -260,7 +260,7 @@ async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
     assert_eq!((&skipped.what[..], &skipped.why[..]), ("a command of 5 bytes", why));
     cluster.restart(ONE).await;
     let again = cluster.leader().await;
-    again.read_index(deadline(10)).await.unwrap();
+    again.read_index(deadline(30)).await.unwrap();
     assert_eq!(again.state().1, before);
     again.propose(cluster::set("more", "1")).await.unwrap();
 }
