@@ -167,7 +167,7 @@ fn image_name_is_consistent() -> Result<()> {
             );
         }
     }
-    // The charts must reference the image that `--bin image` builds.
+    // The charts must reference the image that `sealane-image` builds.
     assert_eq!(product::default_name(), format!("docker.io/library/sealane:{}", env!("CARGO_PKG_VERSION")));
     for chart in CHARTS {
         let stated = std::fs::read_to_string(path(chart).join("Chart.yaml"))?;
@@ -270,11 +270,11 @@ fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
     Ok(())
 }
 
-/// The rows of the table under a heading of a document, without the header row.
-fn table(document: &str, heading: &str) -> Result<Vec<Vec<String>>> {
+/// The rows of a document's table whose header row starts with `header`, without that row.
+fn table(document: &str, header: &str) -> Result<Vec<Vec<String>>> {
     let text = std::fs::read_to_string(root().join(document)).with_context(|| document.to_owned())?;
-    let at = text.find(heading).with_context(|| format!("{document} has no {heading}"))?;
-    let lines = text[at..].lines().skip_while(|l| !l.starts_with('|')).take_while(|l| l.starts_with('|'));
+    let at = text.find(header).with_context(|| format!("{document} has no table {header}"))?;
+    let lines = text[at..].lines().take_while(|l| l.starts_with('|'));
     let cells = |l: &str| l.trim_matches('|').split('|').map(|c| c.trim().replace('`', "")).collect();
     Ok(lines.skip(2).map(cells).collect())
 }
@@ -294,7 +294,7 @@ fn ingress_ports(policy: &Value) -> impl Iterator<Item = &Value> {
 /// The docs must list the egress of servers and backups, because users write their egress NetworkPolicies from that table.
 #[test]
 fn docs_list_the_egress_of_servers_and_backups() -> Result<()> {
-    let rows = table("docs/guides/network-policies.md", "## If you limit what")?;
+    let rows = table("docs/guides/network-policies.md", "| pods |")?;
     for (pods, needed) in [
         ("federation servers", &["7443/TCP", "7444/TCP", "bucket"][..]),
         ("backups", &["7444/TCP", "bucket"]),
@@ -334,7 +334,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
             rendered.insert(format!("container {component} {} to {}/TCP", port["port"], port["endPort"]));
         }
     }
-    let documented = table("docs/reference/ports.md", "## In Kubernetes")?.into_iter();
+    let documented = table("docs/reference/ports.md", "| what | port |")?.into_iter();
     let documented = documented.map(|row| format!("{} {}", row[0], row[1])).collect::<BTreeSet<_>>();
     assert_eq!(rendered, documented);
     Ok(())
@@ -392,7 +392,7 @@ fn every_rbac_rule_is_in_the_golden_list_with_its_reason() -> Result<()> {
         let objects = objects(&render(chart, None, set)?)?;
         let mut rendered = objects.iter().flat_map(rules).collect::<Vec<_>>();
         let document = format!("charts/{chart}/RBAC.md");
-        let listed = table(&document, "# ")?;
+        let listed = table(&document, "| role |")?;
         for row in &listed {
             let needs = row.last().context("a row has cells")?;
             ensure!(!needs.is_empty(), "{document}: {row:?} says nobody who needs it");

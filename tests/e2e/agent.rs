@@ -112,6 +112,10 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
             }))
         })
         .await?;
+        wait::until_true("the servers name the copy", WAIT_TIMEOUT, async || {
+            Ok(session(&pair).await?.2.is_some())
+        })
+        .await?;
         let since = Instant::now();
         while since.elapsed() < 3 * LEASE_TTL {
             let now = session(&pair).await?;

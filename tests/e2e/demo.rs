@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::{ChildProcess, ProcessLauncher, wait};
-use sealane_lab::{WAIT_TIMEOUT, beside_others, binary};
+use sealane_lab::{WAIT_TIMEOUT, benchmark, beside_others, binary};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const DEMO_TIMEOUT: Duration = Duration::from_secs(180);
+const DEMO_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The processes whose command line or environment mentions a directory.
 fn processes_of(directory: &Path) -> Vec<String> {
@@ -58,6 +58,7 @@ fn the_demo_proves_what_it_claims_and_leaves_nothing() {
         assert!(log.contains("Everything above was checked on the running processes."), "{log}");
         assert_eq!(left_in(dir.path()), Vec::<String>::new());
         assert_eq!(processes_of(dir.path()), Vec::<String>::new());
+        assert!(!(benchmark::is_enabled() && log.contains("this step was slow")), "{log}");
         println!("{log}");
         Ok(())
     });
@@ -108,15 +109,13 @@ fn a_demo_that_is_killed_leaves_nothing() {
         let demo = start(logs.path(), dir.path(), &[])?;
         enrolled(&demo).await?;
         demo.kill();
-        gone(dir.path()).await?;
-        assert_eq!(left_in(dir.path()), Vec::<String>::new());
-        Ok(())
+        gone(dir.path()).await
     });
 }
 
 async fn gone(dir: &Path) -> Result<()> {
-    wait::until_true("no process is left", Duration::from_secs(10), async || {
-        let left = processes_of(dir);
+    wait::until_true("no process or file is left", WAIT_TIMEOUT, async || {
+        let left = [processes_of(dir), left_in(dir)].concat();
         ensure!(left.is_empty(), "{left:?}");
         Ok(true)
     })

@@ -77,13 +77,17 @@ fn a_name_comes_and_goes_with_its_export() {
         pair.west.unexport("shop", "cart")?;
         let went = wait_for_answer(dns, "cart.shop.svc", ResponseCode::NXDomain, &[]).await?;
         println!("a name is there {came:?} after the export and gone {went:?} after the un-export");
-        let status = inspect::agent(pair.east.agent_admin()).await?;
-        let listen = serde_json::json!([dns.to_string()]);
-        ensure!(
-            status["dns"] == serde_json::json!({"listen": listen, "known": true, "imports": 1}),
-            "{}",
-            status["dns"]
-        );
+        wait::until_ok("the agent's status has the DNS server", WAIT_TIMEOUT, async || {
+            let status = inspect::agent(pair.east.agent_admin()).await?;
+            let listen = serde_json::json!([dns.to_string()]);
+            ensure!(
+                status["dns"] == serde_json::json!({"listen": listen, "known": true, "imports": 1}),
+                "{}",
+                status["dns"]
+            );
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }

@@ -64,9 +64,13 @@ fn gateway_port_accepts_only_pods() {
             let outcome = send(from, gateway_port, REQUEST).await?;
             ensure!(outcome == ConnectionOutcome::Closed(0), "{who} is answered: {outcome:?}");
         }
-        let unknown = [("reason", "unknown_origin")];
-        let unknown = inspect::metric(admin, "sealane_proxy_turned_away_total", &unknown).await?;
-        ensure!(unknown == 1, "{unknown} callers were not known");
+        wait::until_ok("the unknown caller is counted", WAIT_TIMEOUT, async || {
+            let unknown = [("reason", "unknown_origin")];
+            let unknown = inspect::metric(admin, "sealane_proxy_turned_away_total", &unknown).await?;
+            ensure!(unknown == 1, "{unknown} callers were not known");
+            Ok(())
+        })
+        .await?;
 
         // The gateway's inbound port for other clusters never forwards to an import.
         let hello = flood::client_hello("p80.echo.shop.svc.clusterset.local")?;

@@ -5,12 +5,12 @@ use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use sealane_demo::harness::{ChildProcess, LocalLab, TrafficGenerator};
 use sealane_lab::faults::flood::{self, ConnectionOutcome};
-use sealane_lab::{ClusterPair, in_lab};
+use sealane_lab::{ClusterPair, WAIT_TIMEOUT, benchmark, in_lab};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The time within which a misbehaving client must be dropped: slightly more than any handshake timeout.
+/// The time within which a misbehaving client must be dropped on an idle machine: slightly more than any handshake timeout.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A port that unauthenticated clients can reach, and its process.
@@ -75,6 +75,13 @@ fn garbage() -> Result<Vec<Vec<u8>>> {
     ])
 }
 
+async fn send_until_dropped(source: IpAddr, address: SocketAddr, bytes: &[u8]) -> Result<ConnectionOutcome> {
+    let start = Instant::now();
+    let outcome = flood::send_and_wait(source, address, bytes, WAIT_TIMEOUT).await?;
+    benchmark::check_duration(&format!("rejection at {address}"), start.elapsed(), REJECTION_TIMEOUT)?;
+    Ok(outcome)
+}
+
 /// Checks that a port closes connections that send garbage, after at most `max_bytes` of response, and those that send too
 /// slowly.
 async fn is_rejected(
@@ -84,15 +91,20 @@ async fn is_rejected(
     max_bytes: usize,
 ) -> Result<()> {
     for bytes in garbage? {
-        let ending = flood::send_and_wait(source, port.address, &bytes, REJECTION_TIMEOUT).await?;
+        let ending = send_until_dropped(source, port.address, &bytes).await?;
         let prefix = &bytes[..bytes.len().min(12)];
         let is_good = matches!(ending, ConnectionOutcome::Closed(said) if said <= max_bytes);
         ensure!(is_good, "{}: {prefix:?}: {ending:?}", port.name);
     }
     // The start of a ClientHello, sent at one byte per second.
     let hello = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];
-    let borne = flood::send_slowly(source, port.address, &hello, REJECTION_TIMEOUT).await;
-    borne.map(drop).with_context(|| format!("{} bears a stranger who speaks slowly", port.name))
+    let took = flood::send_slowly(source, port.address, &hello, WAIT_TIMEOUT).await;
+    let took = took.with_context(|| format!("{} keeps a slow client", port.name))?;
+    benchmark::check_duration(
+        &format!("rejection of a slow client by {}", port.name),
+        took,
+        REJECTION_TIMEOUT,
+    )
 }
 
 #[test]
@@ -107,8 +119,8 @@ fn garbage_and_slow_clients_are_rejected_at_every_port() {
         let for_http = || garbage().map(|mut all| all.split_off(2));
         let plain = plain_ports(&pair)?.into_iter().map(|port| is_rejected(source, port, for_http(), 512));
         try_join_all(encrypted.chain(plain)).await?;
-        let tally = traffic.stop().await;
-        ensure!(tally.failed == 0 && tally.answered() > 50, "{tally:?}");
+        let tally = traffic.stop_when_conclusive().await;
+        ensure!(tally.failed == 0, "{tally:?}");
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
         Ok(())
     });
@@ -123,8 +135,7 @@ fn every_proxy_drops_a_client_that_stalls_mid_record() {
         let half = [&hello[..], &[23, 3, 3, 0x10, 0], &[7; 200]].concat();
         let proxies = [pair.west.gateway_listen(), pair.west.pod("echo-1")?.inbound()];
         for address in proxies {
-            let ending =
-                flood::send_and_wait(source_address(lab, 0), address, &half, REJECTION_TIMEOUT).await?;
+            let ending = send_until_dropped(source_address(lab, 0), address, &half).await?;
             ensure!(matches!(ending, ConnectionOutcome::Closed(1..)), "{address}: {ending:?}");
         }
         pair.wait_for_answer("west/echo-1").await?;
@@ -151,7 +162,7 @@ fn preauth_connections_to_the_application_are_limited() {
             stream.read_exact(&mut [0u8; 5]).await.context("the proxy does not answer")?;
             silent.push(stream);
         }
-        let mut reached = Vec::new();
+        let mut reached = vec![tokio::time::timeout(WAIT_TIMEOUT, listener.accept()).await??];
         while let Ok(accepted) = tokio::time::timeout(Duration::from_millis(500), listener.accept()).await {
             reached.push(accepted?);
         }

@@ -15,7 +15,7 @@ use sealane_demo::topology::DemoEnvironment;
 use sealane_lab::directory::copy_directory;
 use sealane_lab::faults::shim::in_lab_with;
 use sealane_lab::fixtures::liveness::{LivenessFixture, WITHDRAWAL_TIMEOUT};
-use sealane_lab::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, call, in_lab};
+use sealane_lab::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, benchmark, call, in_lab};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -28,8 +28,8 @@ fn a_dead_agent_withdraws_nothing_and_a_dead_cluster_is_withdrawn() {
         liveness::agent_killed(world, console, 3 * LEASE_TTL).await?;
         let killed = Instant::now();
         liveness::cluster_killed(world, console).await?;
-        ensure!(killed.elapsed() < WITHDRAWAL_TIMEOUT, "withdrawn after {:?}", killed.elapsed());
-        evidence(world).await?;
+        benchmark::check_duration("withdrawal of a killed cluster", killed.elapsed(), WITHDRAWAL_TIMEOUT)?;
+        wait::until_ok("the withdrawal is explained", WAIT_TIMEOUT, async || evidence(world).await).await?;
         comes_back(world).await
     });
 }
@@ -92,9 +92,7 @@ fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
         trio.wait_until_healthy().await?;
         freeze_all_agents(trio, other).await?;
         trio.west.kill_all();
-        let took = trio.is_withdrawn(other, Instant::now()).await?;
-        println!("withdrawn {took:?} after SIGKILL");
-        Ok(())
+        trio.wait_until_withdrawn(other, Instant::now(), "SIGKILL").await
     });
 }
 

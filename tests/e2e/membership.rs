@@ -61,11 +61,15 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
     let east = DirectCaller::enrol(&pair.east, "shop", "client").await?.bundle;
     let inbound = pair.east.pod("cart-1")?.inbound();
     let sni = "p80.cart.shop.svc.clusterset.local";
-    let answer = caller.dial_with_alert_timeout(inbound, sni, &east, WAIT_TIMEOUT).await?;
-    ensure!(
-        matches!(answer, Err(DialRefusal::Alert(_))),
-        "a removed cluster's workload is served: {answer:?}"
-    );
+    wait::until_ok("the pod's proxy refuses west", WAIT_TIMEOUT, async || {
+        let answer = caller.dial(inbound, sni, &east).await?;
+        ensure!(
+            matches!(answer, Err(DialRefusal::Alert(_))),
+            "a removed cluster's workload is served: {answer:?}"
+        );
+        Ok(())
+    })
+    .await?;
     wait::until_true("west's agent says why it was sent away", WAIT_TIMEOUT, async || {
         let log = pair.west.agent.as_ref().context("no agent")?.log_text();
         let lines: Vec<&str> = log.lines().filter(|l| l.contains("::removal:")).collect();

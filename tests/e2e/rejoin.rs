@@ -97,9 +97,13 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
         agent.waits_for("cannot join yet").await?;
         federation.start(0).await?;
         process.ready().await?;
-        ensure!(http::get(agent.admin, "/readyz").await?.status == 200);
-        let status = inspect::agent(agent.admin).await?;
-        ensure!(status["cluster"] == "east" && status["not_ready"].is_null(), "{status}");
+        wait::until_ok("the agent reports that it is ready", WAIT_TIMEOUT, async || {
+            ensure!(http::get(agent.admin, "/readyz").await?.status == 200);
+            let status = inspect::agent(agent.admin).await?;
+            ensure!(status["cluster"] == "east" && status["not_ready"].is_null(), "{status}");
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }

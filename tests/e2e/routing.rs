@@ -118,8 +118,7 @@ fn gateway_terminates_tls_only_for_pods_without_a_sidecar() {
         wait::until_true("each pod is answered for by whom it should be", WAIT_TIMEOUT, async || {
             let answers = responses_by_pod(&pair.east, "echo").await?;
             let of = |pod: &str| answers.get(pod).copied().unwrap_or(0);
-            // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
-            ensure!(of("west/echo-1") >= 12 && of("west/echo-2") >= 12, "{answers:?}");
+            ensure!(answers.len() == 2, "{answers:?}");
             let mut records = inspect::connections(admin).await?;
             records.retain(|r| r.direction == "outbound" && r.service.as_deref() == Some("shop/echo"));
             let last = records.iter().rev().take(CALLS);
@@ -129,6 +128,12 @@ fn gateway_terminates_tls_only_for_pods_without_a_sidecar() {
             Ok(true)
         })
         .await?;
+        let answers = responses_by_pod(&pair.east, "echo").await?;
+        // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
+        ensure!(
+            ["west/echo-1", "west/echo-2"].iter().all(|pod| answers.get(*pod) >= Some(&12)),
+            "{answers:?}"
+        );
         Ok(())
     });
 }
@@ -312,12 +317,13 @@ fn callers_follow_the_traffic_annotation() {
         // Annotate west's export: `west` exported the service first, and the oldest export's annotation applies.
         let spread = "  annotations:\n    sealane.dev/traffic: spread\n";
         west.apply("shop.cart.export", &(manifests::export("shop", "cart") + spread))?;
-        wait::until_true("both answer alike", WAIT_TIMEOUT, async || {
-            let answers = responses_by_pod(&east, "cart").await?;
-            // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
-            Ok(answers.len() == 2 && answers.values().all(|count| *count >= 12))
+        wait::until_true("west answers too", WAIT_TIMEOUT, async || {
+            Ok(call(&east, "cart").await?.cluster == "west")
         })
         .await?;
+        let answers = responses_by_pod(&east, "cart").await?;
+        // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
+        ensure!(answers.len() == 2 && answers.values().all(|count| *count >= 12), "{answers:?}");
         let explained = federation.client()?.explain("shop/cart", "east").await?;
         ensure!(explained.traffic.as_deref() == Some("spread"), "{explained:?}");
         Ok(())

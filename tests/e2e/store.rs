@@ -58,8 +58,15 @@ fn three_dead_servers_come_back_with_everything_acknowledged() {
         nothing_is_lost(&federation, &exported).await?;
         let streams = resume_both(exported)?;
         wait_for_progress(&streams, 5).await?;
-        let after = federation.client()?.status().await?.freshness.revision;
-        ensure!(inspect::revision(&after)? > inspect::revision(&before)?, "revision {after} after {before}");
+        wait::until_ok("the revision has advanced", WAIT_TIMEOUT, async || {
+            let after = federation.client()?.status().await?.freshness.revision;
+            ensure!(
+                inspect::revision(&after)? > inspect::revision(&before)?,
+                "revision {after} after {before}"
+            );
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }
@@ -145,8 +152,12 @@ fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
         let exported = stop_and_freeze_both(streams).await?;
         nothing_is_lost(&federation, &exported).await?;
         let metrics = federation.servers[new].metrics;
-        let covered = inspect::metric(metrics, "sealane_federation_raft_snapshot_index", &[]).await?;
-        ensure!(covered > 0, "the new server has no snapshot: it was rebuilt by the log alone");
+        wait::until_ok("the new server reports its snapshot", WAIT_TIMEOUT, async || {
+            let covered = inspect::metric(metrics, "sealane_federation_raft_snapshot_index", &[]).await?;
+            ensure!(covered > 0, "the new server has no snapshot: it was rebuilt by the log alone");
+            Ok(())
+        })
+        .await?;
         // The new server is a full member: with it, the store survives the loss of the leader.
         let leader = federation.leader().await?;
         federation.kill(leader);

@@ -6,7 +6,7 @@ use sealane_demo::console::DemoConsole;
 use sealane_demo::echo_app::Greeting;
 use sealane_demo::harness::{LabClusterSpec, LocalLab, LocalPodSpec, http, inspect, wait};
 use sealane_demo::steps::{cross_cluster, enrollment, failover, networks, unexport};
-use sealane_lab::{ClusterPair, call, in_lab};
+use sealane_lab::{ClusterPair, WAIT_TIMEOUT, benchmark, call, in_lab};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ fn a_pod_that_drains_is_called_while_no_other_is_ready() {
         pair.west.apply("shop.echo.echo-1.slice", &ending)?;
         let client = pair.federation.client()?;
         let await_reason = async |reason: &str| {
-            wait::until_true(reason, sealane_lab::WAIT_TIMEOUT, async || {
+            wait::until_true(reason, WAIT_TIMEOUT, async || {
                 let decisions = client.explain("shop/echo", "east").await?.decisions;
                 Ok(decisions.iter().any(|decision| decision.reason.contains(reason)))
             })
@@ -90,7 +90,7 @@ fn a_refused_export_is_explained() {
         pair.west.serve("bank", "vault", 80)?;
         pair.west.export("bank", "vault")?;
         let client = pair.federation.client()?;
-        wait::until_true("the refusal is explained", sealane_lab::WAIT_TIMEOUT, async || {
+        wait::until_true("the refusal is explained", WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
             let why =
                 "the federation refuses the export: the export grant \"shop\" of cluster west does not cover";
@@ -98,13 +98,13 @@ fn a_refused_export_is_explained() {
         })
         .await?;
         pair.west.unexport("bank", "vault")?;
-        wait::until_true("it is over", sealane_lab::WAIT_TIMEOUT, async || {
+        wait::until_true("it is over", WAIT_TIMEOUT, async || {
             Ok(client.explain("bank/vault", "east").await?.troubles.is_empty())
         })
         .await?;
         let service = "apiVersion: v1\nkind: Service\nmetadata: {name: vault, namespace: bank}\nspec: {ports: [{port: 70000}]}\n";
         std::fs::write(pair.west.root().join("manifests/slip.yaml"), service)?;
-        wait::until_true("the manifest's mistake is explained", sealane_lab::WAIT_TIMEOUT, async || {
+        wait::until_true("the manifest's mistake is explained", WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
             let is_expected = |message: &str| {
                 message.starts_with("Service bank/vault: spec.ports[0].port: 70000 is not a port")
@@ -117,7 +117,7 @@ fn a_refused_export_is_explained() {
             pair.west.root().join("manifests/slip.yaml"),
             "metadata: {name: vault namespace: bank}\n",
         )?;
-        wait::until_true("a manifest that can not be read is told", sealane_lab::WAIT_TIMEOUT, async || {
+        wait::until_true("a manifest that can not be read is told", WAIT_TIMEOUT, async || {
             let troubles = client.explain("bank/vault", "east").await?.troubles;
             Ok(troubles.iter().any(|t| t.message.starts_with("slip.yaml: ")))
         })
@@ -127,7 +127,7 @@ fn a_refused_export_is_explained() {
 }
 
 async fn exported(pair: &ClusterPair, service: &str) -> Result<()> {
-    wait::until_true("the export is acknowledged", sealane_lab::WAIT_TIMEOUT, async || {
+    wait::until_true("the export is acknowledged", WAIT_TIMEOUT, async || {
         inspect::is_exported(&pair.east.out(), "shop", service)
     })
     .await?;
@@ -140,7 +140,7 @@ fn an_application_dies_alone() {
     in_lab(async |lab: &LocalLab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
         pair.west.pod_mut("echo-1")?.kill_app()?;
-        wait::until_true("east's call fails", Duration::from_secs(10), async || {
+        wait::until_true("east's call fails", WAIT_TIMEOUT, async || {
             Ok(call(&pair.east, "echo").await.is_err())
         })
         .await?;
@@ -196,12 +196,18 @@ fn long_lived_connections_reach_all_pods_and_skip_a_frozen_sidecar() {
             );
             pair.west.start_pod(pod.of("echo")).await?;
         }
-        let spread = "60 connections are spread evenly over six pods";
-        wait::until_true(spread, Duration::from_secs(60), async || {
-            let by_pod = lasting_connections_by_pod(&pair, 60).await?;
-            Ok(by_pod.len() == 6 && by_pod.values().all(|count| (8..=12).contains(count)))
+        wait::until_true("all six pods get connections", WAIT_TIMEOUT, async || {
+            Ok(lasting_connections_by_pod(&pair, 60).await?.len() == 6)
         })
         .await?;
+        // Connections that are still closing would count as load.
+        wait::until_true("the caller has no open connection", WAIT_TIMEOUT, async || {
+            let connections = inspect::connections(pair.east.pod("client")?.admin).await?;
+            Ok(connections.iter().all(|connection| connection.result != "active"))
+        })
+        .await?;
+        let by_pod = lasting_connections_by_pod(&pair, 60).await?;
+        ensure!(by_pod.len() == 6 && by_pod.values().all(|count| (8..=12).contains(count)), "{by_pod:?}");
         let frozen = pair.west.pod("echo-1")?.sidecar.as_ref().context("no sidecar")?;
         frozen.signal(Signal::STOP)?;
         // Wait until the session to the frozen sidecar is idle: a call that has already sent early data on it cannot be
@@ -210,7 +216,7 @@ fn long_lived_connections_reach_all_pods_and_skip_a_frozen_sidecar() {
         let by_pod = lasting_connections_by_pod(&pair, 30).await?;
         ensure!(!by_pod.contains_key("west/echo-1"), "{by_pod:?}");
         frozen.signal(Signal::CONT)?;
-        wait::until_true("the thawed pod gets calls again", Duration::from_secs(60), async || {
+        wait::until_true("the thawed pod gets calls again", WAIT_TIMEOUT, async || {
             Ok(lasting_connections_by_pod(&pair, 30).await?.contains_key("west/echo-1"))
         })
         .await?;
@@ -234,11 +240,13 @@ fn a_proxy_that_is_asked_to_stop_lets_its_application_call_until_it_is_done() {
         }
         work.get_with_marker("last").await?;
         drop(work);
-        wait::until_true("the proxy ends", Duration::from_secs(10), async || {
+        let took = wait::until_true("the proxy ends", WAIT_TIMEOUT, async || {
             let sidecar = pair.east.pod_mut("client")?.sidecar.as_mut().context("no sidecar")?;
             Ok(sidecar.exit_status().is_some())
         })
         .await?;
-        Ok(())
+        let log = pair.east.pod("client")?.sidecar.as_ref().context("no sidecar")?.log_text();
+        ensure!(!log.contains("did not end in time"), "{log}");
+        benchmark::check_duration("exit of an idle proxy", took, Duration::from_secs(10))
     });
 }

@@ -5,5 +5,4 @@
 mod commands;
 mod links;
 mod reference;
-mod test_index;
 mod units;

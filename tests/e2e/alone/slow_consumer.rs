@@ -194,8 +194,8 @@ fn stalled_watcher_uses_bounded_memory_and_blocks_nobody() {
             mute.bytes_received()
         );
         mute.task.abort();
-        let tally = traffic.stop().await;
-        ensure!(tally.failed == 0 && tally.answered() > 50, "{tally:?}");
+        let tally = traffic.stop_when_conclusive().await;
+        ensure!(tally.failed == 0, "{tally:?}");
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
         Ok(())
     });

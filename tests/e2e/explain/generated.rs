@@ -17,9 +17,10 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SERVICES: usize = 10;
-const SAMPLE_SIZE: u32 = 300;
-const MAX_CONCURRENT_REQUESTS: usize = 10;
-/// By how many percentage points a share may differ: about three standard deviations at 50 %. A sample that misses is repeated.
+const POLL_SAMPLE_SIZE: u32 = 300;
+const DECIDING_SAMPLE_SIZE: u32 = 1000;
+const MAX_CONCURRENT_REQUESTS: usize = 25;
+/// By how many percentage points a share may differ: five standard deviations of the deciding sample at 50 %.
 const TOLERANCE: f64 = 8.0;
 /// The destination of the requests that reach no pod.
 const NOWHERE: &str = "nowhere";
@@ -98,8 +99,9 @@ fn backends(service: &str, random: &mut StdRng) -> Value {
 impl GeneratedService {
     pub(super) async fn compare(&self, clusters: &ThreeClusters) -> Result<()> {
         let client = clusters.client(&self.name)?;
-        let agree = async || {
-            let (explained, measured) = (self.explained(clusters).await?, self.measured(&client).await);
+        let agree = async |sample_size: u32| {
+            let (explained, measured) =
+                (self.explained(clusters).await?, self.measured(&client, sample_size).await);
             let is_close = |(to, percent): (&String, &f64)| {
                 (percent - measured.get(to).unwrap_or(&0.0)).abs() <= TOLERANCE
             };
@@ -108,12 +110,15 @@ impl GeneratedService {
                 "explain says {explained:?}, but the proxy did {measured:?}"
             );
             println!("{}: explained {explained:.0?}, measured {measured:.0?}", self.name);
-            Ok(true)
+            Ok(explained)
         };
-        wait::until_true("the shares agree", WAIT_TIMEOUT, agree)
-            .await
-            .map(drop)
-            .with_context(|| format!("{self:?}"))
+        let is_applied = async || agree(POLL_SAMPLE_SIZE).await;
+        let shares = wait::until_ok("the proxy has the configuration", WAIT_TIMEOUT, is_applied).await;
+        // One of many samples can match wrong shares by chance, so one new sample decides. A single destination is exact.
+        if shares.with_context(|| format!("{self:?}"))?.len() > 1 {
+            agree(DECIDING_SAMPLE_SIZE).await.with_context(|| format!("{self:?}"))?;
+        }
+        Ok(())
     }
 
     async fn explained(&self, clusters: &ThreeClusters) -> Result<Shares> {
@@ -150,13 +155,13 @@ impl GeneratedService {
         Ok(shares)
     }
 
-    async fn measured(&self, client: &RecordingClient) -> Shares {
+    async fn measured(&self, client: &RecordingClient, sample_size: u32) -> Shares {
         let mut shares = Shares::new();
-        let requests = (0..SAMPLE_SIZE).map(|_| client.send(self.path, None));
+        let requests = (0..sample_size).map(|_| client.send(self.path, None));
         let mut responses = futures::stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
         while let Some(pod) = responses.next().await.map(|response| response.pod) {
             let to = pod.as_deref().and_then(|pod| pod.rsplit_once('-')).map_or(NOWHERE, |(to, _)| to);
-            *shares.entry(to.to_owned()).or_default() += 100.0 / f64::from(SAMPLE_SIZE);
+            *shares.entry(to.to_owned()).or_default() += 100.0 / f64::from(sample_size);
         }
         shares
     }

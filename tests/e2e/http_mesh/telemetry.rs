@@ -26,8 +26,12 @@ fn failing_requests_show_in_stat_tap_status_and_the_access_log() {
         let (_, text) = mesh.run(lab, &["tap", "shop/cart", "--outcome", "success", "--count", "10"]).await?;
         ensure!(text.contains("success  pod=shop/cart-1") && !text.contains("/broken"), "{text}");
         ensure!(tapped.iter().all(|one| one.path == "/broken" && one.status == Some(500)), "{tapped:?}");
-        let history = mesh.federation.sealane(&["history", "--service", "shop/cart"]).await?;
-        ensure!(history.contains("the requests of shop/cart were tapped"), "{history}");
+        wait::until_ok("the history has the tap", WAIT_TIMEOUT, async || {
+            let history = mesh.federation.sealane(&["history", "--service", "shop/cart"]).await?;
+            ensure!(history.contains("the requests of shop/cart were tapped"), "{history}");
+            Ok(())
+        })
+        .await?;
         for pod in [mesh.east.pod("caller")?, mesh.west.pod("cart-1")?] {
             let log = pod.sidecar.as_ref().context("no sidecar")?.log_text();
             let lines: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();

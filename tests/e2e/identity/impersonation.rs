@@ -111,7 +111,7 @@ async fn calls_are_refused(three: &ThreeClusters, service: &str, case: &Impostor
     let entry = pod.calls(&format!("shop/{service}:80"))?;
     let what = format!("{service} is refused, because of {}", case.who);
     wait::until_true(&what, WAIT_TIMEOUT, async || {
-        let answer = http::get_with_marker(entry, "marker-for-nobody", Duration::from_secs(5)).await;
+        let answer = http::get_with_marker(entry, "marker-for-nobody", http::REQUEST_TIMEOUT).await;
         ensure!(answer.is_err(), "{}: it was answered", case.who);
         let name = format!("shop/{service}");
         let all = inspect::connections(pod.admin).await?;

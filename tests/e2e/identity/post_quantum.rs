@@ -84,9 +84,13 @@ async fn restarted_proxies_pass_a_firewall(pair: &mut ClusterPair) -> Result<()>
     east.resume_pod(client.spec.clone()).await?;
     call(east, "echo").await.context("the first connection")?;
     let client = east.pod("client")?;
-    let log = client.sidecar.as_ref().context("no sidecar")?.log_text();
-    ensure!(log.contains("fell back to X25519"), "{log}");
-    ensure!(inspect::metric(client.admin, "sealane_proxy_post_quantum_fallbacks_total", &[]).await? > 0);
+    wait::until_ok("the sidecar reports the fallback", WAIT_TIMEOUT, async || {
+        let log = client.sidecar.as_ref().context("no sidecar")?.log_text();
+        ensure!(log.contains("fell back to X25519"), "{log}");
+        ensure!(inspect::metric(client.admin, "sealane_proxy_post_quantum_fallbacks_total", &[]).await? > 0);
+        Ok(())
+    })
+    .await?;
     wait::until_true("the gateway's probe passes", WAIT_TIMEOUT, async || {
         Ok(inspect::metric(east.gateway_admin(), "sealane_proxy_probe_up", &[]).await? == 1)
     })

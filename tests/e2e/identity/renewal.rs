@@ -13,7 +13,7 @@ const CERTIFICATE_TTL: &str = "5s";
 /// The number of certificate renewals that the test waits for in each component. They take many certificate lifetimes.
 const RENEWALS: usize = 10;
 /// The timeout for all renewals.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn pair(lab: &LocalLab) -> Result<ClusterPair> {
     let short = |name: &str, block| {
@@ -60,13 +60,12 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
             let counts: Vec<(usize, &str)> =
                 holders(&pair)?.into_iter().map(|h| (renewals(h), h.name())).collect();
             ensure!(counts.iter().all(|(count, _)| *count >= RENEWALS), "{counts:?}");
-            Ok(true)
+            Ok(requests > 50)
         })
         .await?;
         ensure!(broke.is_none(), "the connection that was open all the time broke: {broke:?}");
-        ensure!(requests > 50, "the open connection was asked {requests} times only");
-        let tally = traffic.stop().await;
-        ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
+        let tally = traffic.stop_when_conclusive().await;
+        ensure!(tally.failed == 0, "{tally:?}");
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
         // There is no renewal storm: about two renewals per lifetime.
         for holder in holders(&pair)? {

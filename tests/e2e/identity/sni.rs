@@ -7,7 +7,6 @@ use sealane_lab::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 use sealane_trust::tls::{self, TrustDomainPolicy};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -45,7 +44,7 @@ async fn anonymous_handshake(address: SocketAddr, sni: &str, caller: &DirectCall
         let mut byte = [0];
         connect.await?.read_exact(&mut byte).await
     };
-    let ended = tokio::time::timeout(Duration::from_secs(5), read).await.context("no answer")?;
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, read).await.context("no answer")?;
     let error = ended.err().context("a stranger without a certificate is served")?;
     match error.get_ref().and_then(|e| e.downcast_ref::<sealane_trust::rustls::Error>()) {
         Some(sealane_trust::rustls::Error::AlertReceived(alert)) => Ok(format!("{alert:?}")),

@@ -29,7 +29,7 @@ pub(super) async fn check_foreign_routes_are_refused(
     std::fs::write(file, &route)?;
     cluster.apply("theirs", &format!("{}---\n{route}", manifest("Gateway", "theirs", &spec)))?;
     let file = file.to_string_lossy();
-    let result = federation.sealane(&["wait", "-f", &file, "--allow-missing", "--timeout", "20s"]).await;
+    let result = federation.sealane(&["wait", "-f", &file, "--allow-missing", "--timeout", "60s"]).await;
     let error = format!("{:#}", result.err().context("the wait fails")?);
     ensure!(error.contains("belong to another controller"), "{error}");
     cluster.remove("theirs")

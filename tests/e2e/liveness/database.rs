@@ -6,11 +6,12 @@ use rustix::process::Signal;
 use sealane_api::Standing;
 use sealane_client::rest::is_live;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, inspect, wait};
-use sealane_lab::{LEASE_TTL, WAIT_TIMEOUT, in_lab};
+use sealane_lab::fixtures::liveness::WITHDRAWAL_TIMEOUT;
+use sealane_lab::{LEASE_TTL, WAIT_TIMEOUT, benchmark, in_lab};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -107,7 +108,9 @@ async fn is_up(federation: &LocalFederation, east: &LabCluster) -> Result<()> {
         let status = inspect::agent(east.agent_admin()).await?;
         let lane = &status["lanes"]["west"];
         ensure!(lane["verdict"] == "up", "{lane}");
-        Ok(is_live(&federation.client()?.cluster("west").await?.cluster))
+        let client = federation.client()?;
+        ensure!(client.chosen_clusters("shop/mysql", "east").await?.contains("west"), "west is not chosen");
+        Ok(is_live(&client.cluster("west").await?.cluster))
     })
     .await?;
     Ok(())
@@ -153,11 +156,11 @@ fn database_is_probed_only_a_few_times_and_only_after_a_lease_lapses() {
         database.runs.send_replace(false);
         west.agent.iter().try_for_each(|agent| agent.signal(Signal::STOP))?;
         let hung = Instant::now();
-        wait::until_true("west is withdrawn", Duration::from_secs(10), async || {
+        wait::until_true("west is withdrawn", WAIT_TIMEOUT, async || {
             Ok(client.chosen_clusters("shop/mysql", "east").await?.is_empty())
         })
         .await?;
-        println!("withdrawn {:?} after it hung", hung.elapsed());
+        benchmark::check_duration("withdrawal of a frozen cluster", hung.elapsed(), WITHDRAWAL_TIMEOUT)?;
         stays(&federation, &[]).await?;
         database.runs.send_replace(true);
         west.agent.iter().try_for_each(|agent| agent.signal(Signal::CONT))?;

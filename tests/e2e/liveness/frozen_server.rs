@@ -27,8 +27,7 @@ fn frozen_server_lapses_no_lease_and_delays_no_withdrawal() {
         let nothing_is_withdrawn = trio.nothing_is_withdrawn(leader, &callers);
         tokio::try_join!(every_lease_lives(&trio.federation, leader), nothing_is_withdrawn)?;
         trio.west.signal(Signal::STOP)?;
-        let took = trio.is_withdrawn(leader, Instant::now()).await?;
-        println!("withdrawn {took:?} after SIGSTOP, with a server silent for long");
+        trio.wait_until_withdrawn(leader, Instant::now(), "SIGSTOP, with a server silent for long").await?;
         trio.west.signal(Signal::CONT)?;
         signal(&trio.federation, silent, Signal::CONT)?;
         trio.wait_until_healthy().await?;
@@ -36,9 +35,7 @@ fn frozen_server_lapses_no_lease_and_delays_no_withdrawal() {
         let (leader, silent) = leader_and_busy_follower(trio).await?;
         signal(&trio.federation, silent, Signal::STOP)?;
         trio.west.kill_all();
-        let took = trio.is_withdrawn(leader, Instant::now()).await?;
-        println!("withdrawn {took:?} after SIGKILL, together with a server");
-        Ok(())
+        trio.wait_until_withdrawn(leader, Instant::now(), "SIGKILL, together with a server").await
     });
 }
 

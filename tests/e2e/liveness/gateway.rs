@@ -14,7 +14,7 @@ fn a_dead_gateway_is_not_ready_until_it_is_back() {
             let gateways = client.cluster("west").await?.cluster.gateways;
             Ok(!gateways.is_empty() && gateways.iter().all(|gateway| gateway.ready))
         };
-        ensure!(is_ready().await?, "a gateway that lives is not ready");
+        wait::until_true("the gateway is ready", WAIT_TIMEOUT, async || is_ready().await).await?;
         pair.west.gateway.take().context("west has no gateway")?.kill();
         wait::until_true("the dead gateway is not ready", WAIT_TIMEOUT, async || Ok(!is_ready().await?))
             .await?;
@@ -37,6 +37,12 @@ fn the_second_gateway_of_one_pod_takes_over_while_the_servers_are_down() {
             ["proxy", "--role=gateway", "--inbound", &second, "--token-file", &token.to_string_lossy()];
         let mut gateway = pair.west.launcher().start("west-gateway-2", &arguments)?;
         gateway.ready().await?;
+        wait::until_true("the caller has the second gateway", WAIT_TIMEOUT, async || {
+            let config: serde_json::Value =
+                http::get(pair.east.pod("client")?.admin, "/config").await?.json()?;
+            Ok(config["outbound"].to_string().contains(&second))
+        })
+        .await?;
         pair.federation.kill_all();
         pair.west.gateway.take().context("west has no gateway")?.kill();
         // A call that sends early data before the caller has seen the session end cannot be retried.
@@ -68,8 +74,12 @@ fn the_only_gateway_is_reported_as_draining_and_serves_while_it_lingers() {
             Ok(true)
         })
         .await?;
-        let west = pair.federation.sealane(&["clusters", "west"]).await?;
-        ensure!(west.contains("not ready (draining)"), "{west}");
+        wait::until_ok("west's gateway is not ready", WAIT_TIMEOUT, async || {
+            let west = pair.federation.sealane(&["clusters", "west"]).await?;
+            ensure!(west.contains("not ready (draining)"), "{west}");
+            Ok(())
+        })
+        .await?;
         let is_last_resort = async || -> Result<bool> {
             let config: serde_json::Value = http::get(admin, "/config").await?.json()?;
             Ok(config["outbound"].to_string().contains(r#""draining":true"#))

@@ -31,6 +31,7 @@ pub(super) async fn check_federation_wide_change(lab: &LocalLab, federation: &Lo
     let entry = "west changed HTTPRoute shop/canary for shop/cart: rules[1].backendRefs[0].weight: 90 -> 50; \
                  rules[1].backendRefs[1].weight: 10 -> 50";
     expect(lab, federation, HISTORY, 0, &[entry]).await?;
+    expect(lab, federation, "history --service shop/cart", 0, &[entry]).await?;
     let (_, text) = run(lab, federation, "history --service shop/cart").await?;
     ensure!(text.matches(entry).count() == 1, "{text}");
     Ok(())

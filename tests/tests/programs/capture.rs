@@ -189,7 +189,11 @@ async fn refused(admin: SocketAddr) -> Result<()> {
     let read = tokio::time::timeout(WAIT_TIMEOUT, read).await.context("it hangs")?;
     ensure!(read.is_err(), "it was not reset: {read:?}");
     let labels = [("reason", "made_to_the_capture_listener")];
-    let counted = inspect::metric(admin, "sealane_proxy_turned_away_total", &labels).await?;
-    ensure!(counted == 1, "it was counted {counted} times");
+    wait::until_ok("the refusal is counted", WAIT_TIMEOUT, async || {
+        let counted = inspect::metric(admin, "sealane_proxy_turned_away_total", &labels).await?;
+        ensure!(counted == 1, "it was counted {counted} times");
+        Ok(())
+    })
+    .await?;
     Ok(())
 }

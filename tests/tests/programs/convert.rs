@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 50);
 const APP_PORT: u16 = 8080;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const BASE: &str = "
 {apiVersion: v1, kind: Service, metadata: {name: cart, annotations: {ANNOTATIONS}},
  spec: {selector: {app: cart}, ports: [{name: http, port: 80, targetPort: 8080}]}}

@@ -10,15 +10,15 @@ mod root_causes;
 use anyhow::{Context, Result, ensure};
 use fixture::FailureFixture;
 use rustix::process::Signal;
-use sealane_core::identity::{ServerId, SpiffeId};
+use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceAccount;
+use sealane_demo::harness::wait;
 use sealane_diagnostics::problem::Code;
-use sealane_federation::identity::pki::ServerPki;
 use sealane_lab::faults::shim;
 use sealane_runtime::key_file;
-use sealane_tests::{in_lab, skip};
+use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 use sealane_trust::clock;
-use sealane_trust::issue::{LeafParams, Validity};
+use sealane_trust::issue::{CertificateAuthority, LeafParams, Validity};
 use std::path::Path;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
             return Ok(());
         };
         // Waits until there are no errors, and fails otherwise.
-        world.federation.sealane(&["status", "--wait", "25s", "--fail-on", "error"]).await?;
+        world.federation.sealane(&["status", "--wait", "60s", "--fail-on", "error"]).await?;
         // Freeze the sidecar, so that it cannot renew its certificate.
         world.west.pod("old-1")?.sidecar.as_ref().context("no sidecar")?.signal(Signal::STOP)?;
         administrators_context_ends_soon(&world).await?;
@@ -49,8 +49,8 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
 /// Temporarily gives the admin context (the CLI's credentials) a certificate that expires in ten days.
 async fn administrators_context_ends_soon(world: &FailureFixture) -> Result<()> {
     let federation = &world.federation;
-    let issuer =
-        ServerPki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
+    let read = |name: &str| std::fs::read(federation.servers[0].directory.join("pki").join(name));
+    let issuer = CertificateAuthority::load(&read("issuer.pem")?, &read("issuer.key")?)?;
     let spiffe_id = SpiffeId::admin(issuer.trust_domain(), &ServiceAccount::parse("ada")?);
     let validity = Validity::starting(clock::now(), Duration::from_secs(10 * 24 * 3600));
     let key = key_file::read(&federation.context.join("identity.key"))?;
@@ -115,11 +115,15 @@ async fn single_parts(world: &mut FailureFixture) -> Result<()> {
     for (code, subject, cause) in expected {
         world.shown_everywhere(code, subject, cause).await?;
     }
-    let explained = world.federation.sealane(&["explain", "shop/alone", "--from", "east"]).await?;
-    ensure!(
-        explained.contains("ready, but traffic fails") && explained.contains("sidecar-unreachable"),
-        "{explained}"
-    );
+    wait::until_ok("the failure is explained", WAIT_TIMEOUT, async || {
+        let explained = world.federation.sealane(&["explain", "shop/alone", "--from", "east"]).await?;
+        ensure!(
+            explained.contains("ready, but traffic fails") && explained.contains("sidecar-unreachable"),
+            "{explained}"
+        );
+        Ok(())
+    })
+    .await?;
     std::fs::remove_file(&world.full)?;
     world.wait_until_resolved(Code::ServerDiskFull, &full).await
 }

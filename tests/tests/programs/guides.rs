@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use sealane_lab::repository::console::ConsoleEntry;
 use sealane_lab::repository::guides::{by_hand, is_server};
-use sealane_tests::{beside_others, binary, skip};
+use sealane_tests::{WAIT_TIMEOUT, beside_others, binary, skip};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
@@ -15,30 +15,57 @@ const GUIDES_TIMEOUT: Duration = Duration::from_secs(420);
 /// The exit code if a network namespace is unavailable.
 const UNSUPPORTED_EXIT_CODE: i32 = 77;
 
-/// Builds a script that retries commands that ran too early, as a user would.
+/// The starts of the commands that change nothing, and fail until an earlier change has propagated. Only these are polled.
+const POLLED_COMMANDS: [&str; 5] =
+    ["curl ", "sealane check ", "cat east/out/", "cat west/out/", "cat north/out/"];
+
+/// The shell functions that run a command of the manual. `start` runs a component in the background, and waits until it is ready.
+const SHELL_FUNCTIONS: &str = r#"
+fail() { echo "this does not succeed: $1" >&2; tail -n 5 ~/*.log >&2; exit 3; }
+once() { eval "$1" || fail "$1"; }
+poll() {
+  local deadline=$((SECONDS + WAIT_SECONDS))
+  until eval "$1"; do ((SECONDS < deadline)) || fail "$1"; sleep 0.2; done
+}
+start() {
+  local log=~/$((++started)).log
+  eval "$1 >'$log' 2>&1 &"
+  poll "grep -Eqs 'INFO.* ready( |$)' '$log'"
+}
+start_server() {
+  start "$1"
+  servers="$servers $!"
+  poll 'sealane --credentials admin clusters --consistent >/dev/null'
+}
+"#;
+
+/// The shell function that runs a command.
+fn shell_function(command: &str) -> &'static str {
+    if is_server(command) {
+        "start_server"
+    } else if command.starts_with("sealane ") && command.ends_with('&') {
+        "start"
+    } else if command.starts_with("kill ") {
+        // The `wait` after it returns the exit code of the killed process.
+        "eval"
+    } else if POLLED_COMMANDS.iter().any(|start| command.starts_with(start)) {
+        "poll"
+    } else {
+        "once"
+    }
+}
+
 fn script(all: &[ConsoleEntry]) -> String {
     let mut script = format!(
-        r#"ip link set lo up || exit {UNSUPPORTED_EXIT_CODE}
-try() {{
-  for _ in $(seq 150); do eval "$1" && return; sleep 0.2; done
-  echo "this does not succeed: $1" >&2
-  exit 3
-}}
-"#
+        "ip link set lo up || exit {UNSUPPORTED_EXIT_CODE}\nWAIT_SECONDS={}{SHELL_FUNCTIONS}",
+        WAIT_TIMEOUT.as_secs()
     );
     for ConsoleEntry { text, .. } in all {
-        // Do not retry a command that contains `wait`: it returns a failure code for a killed process.
-        let how = if text.contains("wait") { "eval" } else { "try" };
-        // Run servers in the background, where a user would open another shell.
-        let text = if is_server(text) {
-            format!("{} & servers=\"$servers $!\"", text.trim_end_matches('&'))
-        } else {
-            text.clone()
-        };
-        script.push_str(&format!("{how} '{}'\n", text.replace('\'', r"'\''")));
+        let function = shell_function(text);
+        let command = if function.starts_with("start") { text.trim_end_matches('&') } else { text };
+        script.push_str(&format!("{function} '{}'\n", command.replace('\'', r"'\''")));
     }
-    script.push_str("exit 0\n");
-    script
+    script + "exit 0\n"
 }
 
 #[test]

@@ -48,13 +48,15 @@ fn inside_the_namespace() {
 
         let liar = false_witness::joins(lab, &trio.federation, "west", LaneVerdict::Up).await?;
         loss.drop_on([&trio.edge_to_west])?;
-        let took = trio.is_withdrawn(0, Instant::now()).await?;
-        println!("withdrawn {took:?} after the last honest witness lost it");
+        trio.wait_until_withdrawn(0, Instant::now(), "the last honest witness lost it").await?;
         ensure!(!liar.is_finished(), "the liar was silenced: {:?}", liar.await);
-        witnesses(
-            trio,
-            [("east", WitnessSays::Down), ("edge", WitnessSays::Down), ("liar", WitnessSays::Up)],
-        )
+        wait::until_ok("all witnesses have reported", WAIT_TIMEOUT, async || {
+            witnesses(
+                trio,
+                [("east", WitnessSays::Down), ("edge", WitnessSays::Down), ("liar", WitnessSays::Up)],
+            )
+            .await
+        })
         .await?;
         liar.abort();
         loss.clear()?;
@@ -63,8 +65,7 @@ fn inside_the_namespace() {
         // Drop the packets from cluster `west` to the servers and from both importers to `west`, all at once.
         let cut = Instant::now();
         loss.drop_on(trio.to_servers.iter().chain([&trio.east_to_west, &trio.edge_to_west]))?;
-        let took = trio.is_withdrawn(0, cut).await?;
-        println!("withdrawn {took:?} after every road was cut");
+        trio.wait_until_withdrawn(0, cut, "every path was cut").await?;
         loss.clear()?;
         trio.wait_until_healthy().await?;
         stopped_and_continued(trio).await
@@ -88,8 +89,7 @@ async fn stopped_and_continued(trio: &mut LivenessFixture) -> Result<()> {
     trio.west.unexport("shop", "cart")?;
     trio.west.serve("shop", "late", 80)?;
     trio.west.export("shop", "late")?;
-    let took = trio.is_withdrawn(0, stopped).await?;
-    println!("withdrawn {took:?} after SIGSTOP");
+    trio.wait_until_withdrawn(0, stopped, "SIGSTOP").await?;
     trio.west.signal(Signal::CONT)?;
     trio.wait_until_healthy().await?;
     let client = trio.federation.client()?;

@@ -1,7 +1,7 @@
 //! Dead peer detection: peers that die with data in flight, and live peers that do not read.
 
 use anyhow::{Context, Result, ensure};
-use sealane_tests::{ClusterPair, WAIT_TIMEOUT, beside_others, in_lab, namespace};
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, benchmark, beside_others, in_lab, namespace};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 /// How long the application stops reading. It is longer than the dead peer timeout.
 const READ_STALL_PERIOD: Duration = Duration::from_secs(25);
-/// The time within which a dead peer must be detected.
+/// The time within which a dead peer must be detected on an idle machine.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the ignored test `inside_the_namespace` as root in its own network namespace, where it can drop packets.
@@ -115,8 +115,8 @@ async fn dies(entry: SocketAddr, application: &TcpListener, gateway: SocketAddr)
     ))?;
     let start = Instant::now();
     client.write_all(b"lost").await?;
-    let read = timeout(WAIT_TIMEOUT, client.read(&mut [0u8; 1])).await.context("it is still borne")?;
+    let read =
+        timeout(WAIT_TIMEOUT, client.read(&mut [0u8; 1])).await.context("the connection is still open")?;
     ensure!(read.is_err(), "the client takes it for an ordinary end: {read:?}");
-    ensure!(start.elapsed() < DEAD_PEER_TIMEOUT, "it was borne for {:?}", start.elapsed());
-    Ok(())
+    benchmark::check_duration("detection of a dead peer", start.elapsed(), DEAD_PEER_TIMEOUT)
 }

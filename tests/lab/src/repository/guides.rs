@@ -71,7 +71,7 @@ pub fn is_server(command: &str) -> bool {
 /// The commands of by-hand.md, where another cluster joins and leaves, followed by those of the later pages.
 pub fn by_hand() -> Result<Vec<ConsoleEntry>> {
     let text = guide("start/by-hand.md")?;
-    let (begin, end) = text.split_once("\n## 6.").context("by-hand.md has no last step")?;
+    let (begin, end) = text.rsplit_once("\n## ").context("by-hand.md has no last step")?;
     let mut all = local_commands(begin);
     ensure!(all.iter().filter(|entry| is_server(&entry.text)).count() == 3, "not all servers are started");
     all.extend(local_commands(&guide("operate/members.md")?));

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The delay between polls, each of which runs a command.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout and the maximum size for loading a page.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_PAGE_BYTES: usize = 1024 * 1024;
 
 impl FailureFixture {

@@ -120,8 +120,12 @@ fn a_changed_port_and_a_removed_export_are_named_by_status_and_explain() {
         let calls = Calls::start(lab).await?;
         calls.west.serve("shop", "cart", 8000)?;
         wait_for_only(&calls.federation, Code::CallsFail, "the exported ports are 8000").await?;
-        let causes = calls.federation.client()?.explain("shop/cart", "east").await?.causes;
-        ensure!(causes.iter().any(|cause| cause.message.contains("8000")), "{causes:?}");
+        wait::until_ok("the failure is explained", WAIT_TIMEOUT, async || {
+            let causes = calls.federation.client()?.explain("shop/cart", "east").await?.causes;
+            ensure!(causes.iter().any(|cause| cause.message.contains("8000")), "{causes:?}");
+            Ok(())
+        })
+        .await?;
         calls.west.remove("shop.cart.export")?;
         wait_for_only(&calls.federation, Code::CallsFail, "no cluster exports it").await.map(drop)
     });
