@@ -5,11 +5,13 @@
 //! the environment can be removed completely, even if the process that started it died. The machine's own network, mounts
 //! and settings are not changed.
 
+mod api;
 mod cgroup;
 pub mod command;
 mod config;
 mod dns;
 mod faults;
+mod image_cache;
 mod images;
 mod injection;
 mod isolation;
@@ -23,6 +25,7 @@ mod product;
 mod progress;
 mod requirements;
 mod runner;
+pub mod scenario;
 mod shop;
 mod state;
 mod up;
@@ -35,25 +38,27 @@ use cgroup::EnvironmentCgroups;
 use command::{COMMAND_TIMEOUT, run, without_proxy};
 use layout::{NodePlan, Plan};
 use progress::ProgressLog;
-use rustix::thread::LinkNameSpaceType;
 use state::{EnvironmentRecord, RunningCluster};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{Seek, Write};
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 
+pub use api::{ApiClient, NamespaceClient, ObjectKind};
+pub use image_cache::program_image;
 pub use images::PAUSE_IMAGE;
 pub use injection::fail_closed_injection;
 pub use isolation::{ISOLATION_NAMESPACE, PLAINTEXT_NODE_PORT};
 pub use loss::ClusterLossFixture;
 pub use pod::{Pod, PodNetwork};
 pub use product::Product;
-pub use runner::{beside_no_clusters, in_clusters, in_clusters_alone, two_flat_clusters};
+pub use progress::note;
+pub use runner::{beside_no_clusters, in_clusters, two_flat_clusters};
 pub use shop::{export, shop};
 pub use state::{EnvironmentDir, STATE_ENV_VAR};
-pub use up::READY_JSONPATH;
 
 /// A set of running clusters.
 #[derive(Debug, Clone)]
@@ -61,6 +66,14 @@ pub struct Environment {
     state_dir: EnvironmentDir,
     record: EnvironmentRecord,
     progress: ProgressLog,
+    /// The API clients that were used so far, by cluster.
+    clients: Arc<Mutex<BTreeMap<String, Arc<ApiClient>>>>,
+}
+
+impl AsRef<Environment> for Environment {
+    fn as_ref(&self) -> &Environment {
+        self
+    }
 }
 
 impl Environment {
@@ -124,7 +137,8 @@ impl Environment {
         let order = up::StartRequest { state_dir: &env_dir, groups: &groups, plans, product, progress };
         let proven = async {
             let record = up::up(&order).await?;
-            let environment = Environment { state_dir: env_dir.clone(), record, progress };
+            let environment =
+                Environment { state_dir: env_dir.clone(), record, progress, clients: Arc::default() };
             environment.verify_isolation().await.context("the clusters run, their networks are not apart")?;
             anyhow::Ok(environment)
         };
@@ -169,7 +183,7 @@ impl Environment {
             "every node of {} is dead: take the clusters down, and bring them up again",
             state_dir.path().display()
         );
-        Ok(Environment { state_dir, record, progress: ProgressLog::begin() })
+        Ok(Environment { state_dir, record, progress: ProgressLog::begin(), clients: Arc::default() })
     }
 
     /// The dead nodes. A cluster is lost if its first node is dead.
@@ -216,9 +230,7 @@ impl Environment {
     /// # Errors
     /// Fails without root, or if the network is gone.
     pub fn enter(&self) -> Result<()> {
-        let hub = File::open(self.state_dir.hub()).context("the clusters' network is gone")?;
-        rustix::thread::move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))
-            .context("can not enter the clusters' network")
+        netns::enter_hub(&self.state_dir)
     }
 
     /// Builds a command that runs in a node's process, mount and network namespaces.
@@ -257,7 +269,12 @@ impl Environment {
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster]).args(arguments).stdin(std::process::Stdio::null());
         let question = format!("{} {cluster} {}", self.kubeconfig().display(), arguments.join(" "));
-        poll_backoff::with_backoff(question, run(&mut command.into(), COMMAND_TIMEOUT)).await
+        poll_backoff::with_backoff(
+            question,
+            poll_backoff::MAX_COMMAND_BACKOFF,
+            run(&mut command.into(), COMMAND_TIMEOUT),
+        )
+        .await
     }
 
     /// Applies manifests, YAML or JSON, in a cluster. Retries if the call to the injection webhook fails.
@@ -267,7 +284,7 @@ impl Environment {
     pub async fn apply(&self, cluster: &str, manifests: &str) -> Result<()> {
         for _ in 0..injection::MAX_RETRIES {
             match self.apply_once(cluster, manifests).await {
-                Err(error) if injection::is_webhook_failure(&error) => eprintln!("retrying: {error:#}"),
+                Err(error) if injection::is_webhook_failure(&error) => note(format!("retrying: {error:#}")),
                 result => return result,
             }
             tokio::time::sleep(injection::RETRY_DELAY).await;
@@ -291,11 +308,11 @@ impl Environment {
     /// # Errors
     /// Fails if a node rejects the archive.
     pub async fn load(&self, archive: &Path) -> Result<Vec<String>> {
-        let mut output = Vec::new();
-        for (node, init) in self.record.nodes().filter(|(_, init)| init.alive()) {
-            output.push(format!("{}: {}", node.name(), images::import(init, archive).await?));
-        }
-        Ok(output)
+        let live = self.record.nodes().filter(|(_, init)| init.alive());
+        futures::future::try_join_all(live.map(async |(node, init)| {
+            Ok(format!("{}: {}", node.name(), images::import(init, archive).await?))
+        }))
+        .await
     }
 
     fn cluster(&self, name: &str) -> Result<&RunningCluster> {

@@ -229,7 +229,8 @@ impl ControlPlane {
     /// Fails on timeout, or with kubectl's stderr.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let question = format!("{} {}", self.kubeconfig.display(), arguments.join(" "));
-        poll_backoff::with_backoff(question, self.run(arguments, None)).await
+        poll_backoff::with_backoff(question, poll_backoff::MAX_COMMAND_BACKOFF, self.run(arguments, None))
+            .await
     }
 
     /// Applies manifests: YAML or JSON.

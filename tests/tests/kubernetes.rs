@@ -11,10 +11,10 @@ mod agent_fixture;
 mod any_pod;
 #[path = "kubernetes/charts.rs"]
 mod charts;
-#[path = "kubernetes/cluster_outages.rs"]
-mod cluster_outages;
 #[path = "kubernetes/clusters.rs"]
 mod clusters;
+#[path = "kubernetes/conformance.rs"]
+mod conformance;
 #[path = "kubernetes/control_plane.rs"]
 mod control_plane;
 #[path = "kubernetes/crds.rs"]
@@ -31,6 +31,8 @@ mod enter;
 mod federated;
 #[path = "kubernetes/first_call.rs"]
 mod first_call;
+#[path = "kubernetes/flat.rs"]
+mod flat;
 #[path = "kubernetes/foreign.rs"]
 mod foreign;
 #[path = "kubernetes/forward_proxy.rs"]
@@ -51,6 +53,8 @@ mod kind;
 mod lost_volume;
 #[path = "kubernetes/member.rs"]
 mod member;
+#[path = "kubernetes/networks.rs"]
+mod networks;
 #[path = "kubernetes/node_mode.rs"]
 mod node_mode;
 #[path = "kubernetes/outage.rs"]

@@ -13,6 +13,9 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+/// The kubectl output format for the Ready condition of a node.
+const READY_JSONPATH: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
+
 /// Runs several real Kubernetes clusters on this machine, without a container engine.
 ///
 /// The clusters run until `clusters down`, also after this command has ended. The command needs root. The first start
@@ -261,8 +264,7 @@ async fn ready(environment: &Environment, cluster: &str) -> Result<String> {
 
 /// Checks that a worker node is ready.
 async fn worker(environment: &Environment, cluster: &str, node: &str) -> Result<String> {
-    let ready =
-        environment.kubectl(cluster, &["get", "node", node, "--output", clusters::READY_JSONPATH]).await?;
+    let ready = environment.kubectl(cluster, &["get", "node", node, "--output", READY_JSONPATH]).await?;
     if ready != "True" {
         bail!("not ready");
     }

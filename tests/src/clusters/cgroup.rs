@@ -54,8 +54,15 @@ impl EnvironmentCgroups {
                 },
             )?;
             enter.push(path.join("cgroup.procs"));
+            // A kubelet gives its pods the default weight once for each core. The daemons get as much on two cores.
+            hierarchy.raise_cpu_weight(&path, 2)?;
+            // Every other node waits for the one with the control plane.
+            if node.number == 0 {
+                hierarchy.raise_cpu_weight(&self.node_group(node), 3)?;
+            }
+            // Otherwise all processes of the clusters together get only as much CPU as one process of another test.
             if sealane_lab::is_shared() {
-                hierarchy.raise_cpu_weight(&self.name)?;
+                hierarchy.raise_cpu_weight(Path::new(&self.name), 4)?;
             }
         }
         Ok(enter)
@@ -89,6 +96,12 @@ impl EnvironmentCgroups {
     /// The IDs of all processes of a cluster.
     pub(super) fn processes_of(&self, cluster: &str) -> BTreeSet<i32> {
         self.below(&Path::new(&self.name).join(cluster))
+    }
+
+    /// The IDs of the processes of a cluster, from one hierarchy. That is faster, but can miss a process that is changing its cgroups.
+    pub(super) fn settled_processes_of(&self, cluster: &str) -> BTreeSet<i32> {
+        let hierarchies = self.used().take(1).cloned().collect();
+        EnvironmentCgroups { name: self.name.clone(), hierarchies }.processes_of(cluster)
     }
 
     /// The IDs of all processes of a node.
@@ -138,16 +151,16 @@ impl CgroupHierarchy {
         }
     }
 
-    /// Gives an environment's cgroup four times the default CPU weight. Otherwise all processes of its clusters together get
-    /// only as much CPU as one process of another test.
-    fn raise_cpu_weight(&self, group: &str) -> Result<()> {
+    /// Gives a cgroup a multiple of the default CPU weight.
+    fn raise_cpu_weight(&self, group: &Path, factor: u32) -> Result<()> {
         let (file, weight) = match &self.controllers {
-            None => ("cpu.weight", "400"),
-            Some(controllers) if controllers.contains("cpu") => ("cpu.shares", "4096"),
+            None => ("cpu.weight", 100),
+            Some(controllers) if controllers.contains("cpu") => ("cpu.shares", 1024),
             Some(_) => return Ok(()),
         };
         let file = self.mount.join(group).join(file);
-        std::fs::write(&file, weight).with_context(|| format!("can not write {}", file.display()))
+        std::fs::write(&file, (weight * factor).to_string())
+            .with_context(|| format!("can not write {}", file.display()))
     }
 
     fn make(&self, above: &Path, group: &Path) -> Result<()> {

@@ -5,9 +5,9 @@
 //! client and server.
 
 use super::layout::{Plan, Topology};
-use super::{Environment, images};
+use super::{Environment, ObjectKind, images};
 use crate::kubernetes::arguments::PORT;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use sealane_demo::harness::wait::until_true;
 use serde_json::{Value, json};
@@ -41,8 +41,12 @@ impl Environment {
     /// # Errors
     /// Fails with the script's error output.
     pub async fn shell(&self, cluster: &str, script: &str) -> Result<String> {
-        let pod = format!("deployment/{ISOLATION_NAMESPACE}");
-        self.kubectl(cluster, &["exec", "--namespace", ISOLATION_NAMESPACE, &pod, "--", "sh", "-c", script])
+        let namespace = self.namespace(cluster, ISOLATION_NAMESPACE);
+        let pods = namespace
+            .fields(ObjectKind::Pod, &format!("app={ISOLATION_NAMESPACE}"), "/metadata/name")
+            .await?;
+        namespace
+            .shell(pods.first().context("there is no isolation test pod")?, ISOLATION_NAMESPACE, script)
             .await
     }
 

@@ -5,6 +5,7 @@ use crate::{LEASE_TTL, WAIT_TIMEOUT};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::wait::{until, until_true};
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// The timeout for a whole cluster to become ready, or ready again.
@@ -18,21 +19,35 @@ pub struct ClusterLossFixture {
 }
 
 impl ClusterLossFixture {
-    /// Starts the clusters. `west` exports `shop/echo`. Waits until `east` has west's endpoints and has probed `west`
+    /// The namespace of the fixture's pods.
+    pub const NAMESPACE: &str = "outage";
+
+    /// Starts the clusters, and [deploys](Self::deploy) the fixture.
+    ///
+    /// # Errors
+    /// Fails if a step times out.
+    pub async fn begin(env_dir: EnvironmentDir, product: &Product) -> Result<Self> {
+        Self::deploy(Environment::up_with(env_dir, &two_flat_clusters(), product).await?).await
+    }
+
+    /// Makes `west` export the Service `echo`. Waits until `east` has west's endpoints and has probed `west`
     /// successfully. Without such a probe, `east` does not count as a witness: a cluster whose failed probes confirm that
     /// `west` is lost.
     ///
     /// # Errors
     /// Fails if a step times out.
-    pub async fn begin(env_dir: EnvironmentDir, product: &Product) -> Result<Self> {
-        let environment = Environment::prepared(env_dir, &two_flat_clusters(), product).await?;
-        for cluster in ["east", "west"] {
-            environment.apply(cluster, &shop(cluster).to_string()).await?;
+    pub async fn deploy(environment: Environment) -> Result<Self> {
+        let [server, client, service] = [1, 2, 3].map(|at| shop("west")["items"][at].take());
+        for (cluster, mut items) in [("east", vec![client]), ("west", vec![server, service, export("echo")])]
+        {
+            for item in &mut items {
+                item["metadata"]["namespace"] = json!(Self::NAMESPACE);
+            }
+            environment.create_namespace(cluster, Self::NAMESPACE).await?;
+            environment
+                .apply(cluster, &json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
+                .await?;
         }
-        // Remove east's own `echo` Service, because its endpoints would be preferred to west's.
-        environment.kubectl("east", &["delete", "service/echo", "--namespace=shop"]).await?;
-        environment.apply("west", &export("echo").to_string()).await?;
-        environment.install(product).await?;
         let found = async || Ok(Some(west_endpoints(&environment).await?).filter(|found| !found.is_empty()));
         let (known, _) = until("east has the endpoints of west", READY_TIMEOUT, found).await?;
         let losing = ClusterLossFixture { environment, known };
@@ -111,11 +126,11 @@ impl ClusterLossFixture {
         Ok(())
     }
 
-    /// Calls the import `shop/echo` from a pod in east.
+    /// Calls the import `echo` from a pod in east.
     async fn call_west(&self) -> Result<()> {
-        let ask = ["nc", "-w", "3", "echo.shop.svc.clusterset.local", "42"];
-        let args = [&["exec", "--namespace=shop", "client", "--"][..], &ask].concat();
-        let output = self.environment.kubectl("east", &args).await?;
+        let call = format!("nc -w 3 echo.{}.svc.clusterset.local 42", Self::NAMESPACE);
+        let output =
+            self.environment.namespace("east", Self::NAMESPACE).shell("client", "client", &call).await?;
         ensure!(output.trim() == "here is west", "east is answered {output:?}");
         Ok(())
     }
@@ -149,6 +164,6 @@ impl ClusterLossFixture {
 /// The endpoints of cluster `west` in the EndpointSlices that kube-proxy reads in cluster `east`.
 async fn west_endpoints(environment: &Environment) -> Result<String> {
     let chosen = "multicluster.kubernetes.io/source-cluster=west,kubernetes.io/service-name";
-    let addresses = "--output=jsonpath={.items[*].endpoints[*].addresses[0]}";
-    environment.kubectl("east", &["get", "endpointslices", "--namespace=shop", "-l", chosen, addresses]).await
+    let namespace = environment.namespace("east", ClusterLossFixture::NAMESPACE);
+    Ok(namespace.endpoint_fields(chosen, "/addresses/0").await?.join(" "))
 }

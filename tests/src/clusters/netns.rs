@@ -4,7 +4,10 @@ use super::command::{COMMAND_TIMEOUT, command_with_args, run, without_proxy};
 use super::layout::{HUB, HUB_6, NODE_PORTS, NodePlan, Plan, Topology};
 use super::state::EnvironmentDir;
 use anyhow::{Context, Result, ensure};
+use rustix::thread::LinkNameSpaceType;
 use std::ffi::OsStr;
+use std::fs::File;
+use std::os::fd::AsFd;
 use std::path::Path;
 use tokio::process::Command;
 
@@ -31,6 +34,13 @@ pub(super) async fn hub(env_dir: &EnvironmentDir) -> Result<()> {
          ip link set lan up\n"
     );
     sh(&env_dir.hub(), &script).await
+}
+
+/// Moves the calling thread into the network between the clusters.
+pub(super) fn enter_hub(env_dir: &EnvironmentDir) -> Result<()> {
+    let hub = File::open(env_dir.hub()).context("the clusters' network is gone")?;
+    rustix::thread::move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))
+        .context("can not enter the clusters' network")
 }
 
 /// Creates a node's network namespace, with a veth pair to the bridge.

@@ -4,9 +4,9 @@ pub(super) mod daemon;
 
 use super::cgroup::EnvironmentCgroups;
 use super::command::{COMMAND_TIMEOUT, command_with_args, run, without_proxy};
-use super::config;
 use super::layout::{NodePlan, Plan};
 use super::state::{EnvironmentDir, ProcessIdentity};
+use super::{ApiClient, config};
 use crate::kubernetes::arguments::{self, ApiServerOptions};
 use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
 use crate::kubernetes::pki::{CertificateSubject, ClusterPki, MASTERS, NODES};
@@ -20,7 +20,6 @@ use std::time::Duration;
 
 /// The timeout for a daemon to become ready on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// etcd, the controller manager and the scheduler listen on loopback. Only the node's own API server connects to etcd.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The client identities of a cluster's own components: file, name, group.
@@ -139,7 +138,7 @@ impl<'a> StartingNode<'a> {
     }
 
     /// Starts etcd and the API server, and waits until the API server is ready.
-    pub(super) async fn start_api_server(&mut self, hub: &Path) -> Result<()> {
+    pub(super) async fn start_api_server(&mut self, api: &ApiClient) -> Result<()> {
         self.daemon(&tools::ETCD, arguments::etcd(&self.state.join("etcd"), LOOPBACK)).await?;
         let server = ApiServerOptions {
             issuer: arguments::ISSUER,
@@ -148,20 +147,12 @@ impl<'a> StartingNode<'a> {
             etcd: LOOPBACK,
             pki: &self.pki,
             services: &self.plan.cluster.services().join(","),
-            more: &[],
+            // Queueing costs processor time, and only tests with their own API server check it.
+            more: &["--enable-priority-and-fairness=false".to_owned()],
         };
         self.daemon(&tools::API_SERVER, server.to_arguments()).await?;
-        let kubectl = tools::KUBECTL.ready().await?;
-        let admin = self.kubeconfig("admin").display().to_string();
         let what = format!("the API server of {} is ready", self.plan.cluster.name);
-        self.wait_until(&what, async || {
-            // Poll slowly: kubectl is expensive, and the API server needs the CPU.
-            tokio::time::sleep(READY_POLL_INTERVAL).await;
-            let mut ask =
-                super::netns::inside(hub, &kubectl, &["--kubeconfig", &admin, "get", "--raw", "/readyz"]);
-            run(&mut ask, COMMAND_TIMEOUT).await.map(Some)
-        })
-        .await?;
+        self.wait_until(&what, async || api.poll("/readyz").await).await?;
         Ok(())
     }
 
@@ -228,6 +219,10 @@ impl<'a> StartingNode<'a> {
         let init = self.init.context("the node has not booted")?;
         let binary = tool.ready().await?.display().to_string();
         let mut command: Vec<String> = nsenter_prefix(init).into();
+        // Starting pods run dozens of processes beside these two, whose clients time out after a few seconds.
+        if [tools::ETCD.name(), tools::API_SERVER.name()].contains(&tool.name()) {
+            command.extend(["nice", "-n", "-10"].map(str::to_owned));
+        }
         command.push(binary);
         command.extend(args);
         self.daemons.push(NodeDaemon::start(&self.state, tool.name(), &self.enter, &command)?);

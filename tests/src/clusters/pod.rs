@@ -1,7 +1,8 @@
 //! Pods as seen from the host: their processes and network namespaces. Benchmarks use this to load and measure pods, and
 //! tests to send requests from inside them cheaply.
 
-use super::Environment;
+use super::cgroup::EnvironmentCgroups;
+use super::{Environment, ObjectKind};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use sealane_core::labels::MESH_LABEL;
@@ -58,12 +59,9 @@ impl Environment {
     /// # Errors
     /// Fails if there are none.
     pub async fn pods(&self, cluster: &str, namespace: &str, labels: &str) -> Result<Vec<Pod>> {
-        let args = ["get", "pods", "--namespace", namespace, "--selector", labels, "--output=json"];
-        let output = self.kubectl(cluster, &args).await?;
-        let list: Value = serde_json::from_str(&output).context("kubectl writes no JSON")?;
+        let items = self.namespace(cluster, namespace).list(ObjectKind::Pod, labels).await?;
         let processes = self.with_groups(cluster)?;
-        let items = list["items"].as_array().into_iter().flatten();
-        let staying = items.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        let staying = items.iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
         let pods = staying.map(|pod| Pod::of(pod, &processes)).collect::<Result<Vec<_>>>()?;
         ensure!(!pods.is_empty(), "{cluster} has no pod with {labels} in the namespace {namespace}");
         Ok(pods)
@@ -78,7 +76,12 @@ impl Environment {
     }
 
     fn with_groups(&self, cluster: &str) -> Result<Vec<HostProcess>> {
-        Ok(self.processes(cluster)?.into_iter().filter_map(HostProcess::of).collect())
+        let groups = EnvironmentCgroups::of(&self.state_dir.group())?;
+        Ok(groups
+            .settled_processes_of(&self.cluster(cluster)?.plan.name)
+            .into_iter()
+            .filter_map(HostProcess::of)
+            .collect())
     }
 
     /// Dry-runs the creation of a pod that asks for a sidecar, and returns its `inject-status` annotation. Empty if no

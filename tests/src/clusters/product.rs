@@ -11,7 +11,7 @@ mod values;
 
 use super::command::{APPLY, COMMAND_TIMEOUT, NO_OPENAPI, run};
 use super::layout::{Plan, Topology};
-use super::{Environment, netns};
+use super::{Environment, image_cache, netns};
 use crate::charts::packages::ChartPackages;
 use crate::charts::{self, NAMESPACE};
 use crate::oci::product as image;
@@ -68,6 +68,17 @@ impl Product {
         })
     }
 
+    /// Adds values for a chart. Their file is in `folder`, which must outlive the installation.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn with_values(mut self, folder: &Path, chart: &str, values: &Value) -> Result<Self> {
+        let file = folder.join(format!("values-{}.json", self.values.len()));
+        std::fs::write(&file, values.to_string()).context("cannot write the values")?;
+        self.values.push((chart.to_owned(), file));
+        Ok(self)
+    }
+
     /// The version of Sealane to install.
     #[must_use]
     pub fn version(&self) -> &str {
@@ -92,22 +103,16 @@ impl Product {
         path.display().to_string()
     }
 
-    /// Builds the image archive as a temporary file.
+    /// The path of the image archive, which is packed once for these programs.
     ///
     /// # Errors
     /// Fails if the binary cannot be packed.
-    pub async fn image(&self) -> Result<NamedTempFile> {
+    pub async fn image(&self) -> Result<PathBuf> {
         let (binary, name) = (self.binary.clone(), self.image_name());
         let has_proxy_binary = self.has_proxy_binary;
-        let pack = move || -> Result<NamedTempFile> {
-            let file = NamedTempFile::new().context("no temporary file")?;
-            let folder = tempfile::tempdir().context("no temporary folder")?;
-            let proxy_folder = tempfile::tempdir().context("no temporary folder")?;
+        let pack = move || {
             let proxy = binary::proxy_of(&binary)?.filter(|_| has_proxy_binary);
-            let proxy = proxy.map(|proxy| binary::stripped(&proxy, proxy_folder.path()));
-            image::image(&binary::stripped(&binary, folder.path()), proxy.as_deref(), vec![name])?
-                .write(file.path())?;
-            Ok(file)
+            image_cache::product_image(binary, proxy, &name)
         };
         tokio::task::spawn_blocking(pack).await.context("nobody waited")?
     }

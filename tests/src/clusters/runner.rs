@@ -2,7 +2,7 @@
 
 use super::layout::{Plan, Topology, plan};
 use super::{Environment, EnvironmentDir, down};
-use crate::{alone, beside_others, skip, tools};
+use crate::{beside_others, skip, tools};
 use anyhow::Result;
 use std::sync::{Mutex, PoisonError};
 
@@ -40,18 +40,8 @@ pub fn beside_no_clusters(test: impl AsyncFnOnce() -> Result<()>) {
     beside_others(test);
 }
 
-/// Like `in_clusters`, but no other test runs at the same time (see [`alone`]).
-///
-/// # Panics
-/// Panics if the test fails.
-pub fn in_clusters_alone(name: &str, test: impl AsyncFnOnce(EnvironmentDir) -> Result<()>) {
-    if can_run(name) {
-        alone(async || with_state_dir(test).await);
-    }
-}
-
 /// Whether this machine can run test clusters. If not, the test is skipped.
-fn can_run(name: &str) -> bool {
+pub(super) fn can_run(name: &str) -> bool {
     let needed = [&tools::API_SERVER, &tools::KUBELET, &tools::COREDNS, &tools::HELM];
     let reason = match rustix::process::geteuid().is_root() {
         true => tools::missing(&needed),

@@ -1,5 +1,6 @@
 //! Starts all clusters concurrently.
 
+use super::api::{ApiClient, ObjectKind, condition_field};
 use super::cgroup::EnvironmentCgroups;
 use super::command::{APPLY, COMMAND_TIMEOUT, run};
 use super::images;
@@ -28,9 +29,6 @@ const TOOLS: [&tools::GoTool; 9] = [
     &tools::PAUSE,
 ];
 
-/// The kubectl output format for the Ready condition of a node or pod.
-pub const READY_JSONPATH: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
-
 /// The clusters to start, and their state directory.
 #[derive(Clone, Copy)]
 pub(super) struct StartRequest<'a> {
@@ -49,11 +47,9 @@ pub(super) async fn up(order: &StartRequest<'_>) -> Result<EnvironmentRecord> {
     let needed: &[_] = if product.is_some() { &tools::ALL } else { &TOOLS };
     tools::ready(needed).await?;
     let mut archives = images::archives(&|what| progress.log(what)).await?;
-    let own = match product {
-        Some(product) => Some(product.image().await?),
-        None => None,
-    };
-    archives.extend(own.iter().map(|archive| archive.path().to_owned()));
+    if let Some(product) = product {
+        archives.push(product.image().await?);
+    }
     progress.log("tools and images are there");
     netns::hub(state_dir).await?;
     for node in plans.iter().flat_map(Plan::nodes) {
@@ -76,7 +72,7 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
     let mut nodes = StartingNode::prepare(state_dir, groups, plan)?;
     let inits = try_join_all(nodes.iter_mut().map(StartingNode::boot)).await?;
     say("containerd answers");
-    let hub = state_dir.hub();
+    let (hub, api) = (state_dir.hub(), ApiClient::new(state_dir, &plan.name)?);
     let import = async |init| {
         for archive in archives {
             images::import(init, archive).await?;
@@ -84,7 +80,7 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
         anyhow::Ok(())
     };
     let first = nodes.first_mut().context("a cluster without nodes")?;
-    tokio::try_join!(first.start_api_server(&hub), try_join_all(inits.iter().copied().map(import)))?;
+    tokio::try_join!(first.start_api_server(&api), try_join_all(inits.iter().copied().map(import)))?;
     say("the API server is ready, images are imported");
     let kubectl = tools::KUBECTL.ready().await?;
     let state = state_dir.cluster(&plan.name);
@@ -109,16 +105,18 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
     for node in &mut nodes {
         let name = node.plan.name();
         node.wait_until(&format!("the node {name} is ready"), async || {
-            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-            let output =
-                run(&mut ask(&["get", "node", &name, "--output", READY_JSONPATH]), COMMAND_TIMEOUT).await?;
-            Ok((output == "True").then_some(()))
+            let node = api.poll(&format!("/api/v1/nodes/{name}")).await?.context("there is no such Node")?;
+            Ok((condition_field(&serde_json::from_str(&node)?, "Ready", "status") == "True").then_some(()))
         })
         .await?;
         say(&format!("the node {name} is ready"));
     }
-    let args = ["--namespace=kube-system", "rollout", "status", "deployment/coredns", "--timeout=50s"];
-    run(&mut ask(&args), COMMAND_TIMEOUT).await.context("CoreDNS does not come up")?;
+    let coredns = format!("{}/coredns", ObjectKind::Deployment.path("kube-system"));
+    let is_available = async || {
+        let deployment: Value = serde_json::from_str(&api.poll(&coredns).await?.context("no Deployment")?)?;
+        Ok((deployment["status"]["availableReplicas"] == 1).then_some(()))
+    };
+    nodes[0].wait_until("CoreDNS is ready", is_available).await?;
     say("DNS answers");
     Ok(RunningCluster { plan: plan.clone(), inits })
 }

@@ -1,150 +1,77 @@
 //! Pods with and without a sidecar call Services in another network with overlapping addresses. They use clusterset names,
 //! through the gateways of both clusters. `west` exports, and `east` calls.
 //!
-//! Clusters take a minute to start, so all cases share one pair. Non-disruptive cases run concurrently under steady
-//! background traffic. Disruptive ones follow, one at a time.
+//! `networks` declares the tests.
 
 #[path = "any_pod/diagnosis.rs"]
 mod diagnosis;
 #[path = "any_pod/end_users.rs"]
-mod end_users;
+pub(crate) mod end_users;
 #[path = "any_pod/foreign.rs"]
-mod foreign;
+pub(crate) mod foreign;
 #[path = "any_pod/load.rs"]
-mod load;
+pub(crate) mod load;
 #[path = "any_pod/maintenance.rs"]
-mod maintenance;
+pub(crate) mod maintenance;
 #[path = "any_pod/mesh.rs"]
-mod mesh;
+pub(crate) mod mesh;
 #[path = "any_pod/no_proxy.rs"]
-mod no_proxy;
+pub(crate) mod no_proxy;
 #[path = "any_pod/overlap.rs"]
-mod overlap;
+pub(crate) mod overlap;
 #[path = "any_pod/policies.rs"]
-mod policies;
+pub(crate) mod policies;
 #[path = "any_pod/probes.rs"]
-mod probes;
+pub(crate) mod probes;
 #[path = "any_pod/sidecars.rs"]
-mod sidecars;
+pub(crate) mod sidecars;
 
 use crate::clusters::POD_START_TIMEOUT;
-use crate::first_call::CliUser;
 use crate::upgrade::{IMAGE, load_application_image};
-use anyhow::{Context, Result};
-use load::{BackgroundTraffic, failure_window};
+use anyhow::Result;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::benchmark;
 use sealane_tests::clusters::layout::{Topology, plan};
-use sealane_tests::clusters::{Environment, Product, export, fail_closed_injection, in_clusters, shop};
+use sealane_tests::clusters::{
+    Environment, ObjectKind, Product, export, fail_closed_injection, in_clusters, shop,
+};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 /// The name of a Service whose pods have no proxy.
 const NAME: &str = "echo.shop.svc.clusterset.local.";
 const GATEWAYS: &str = "deployment/sealane-gateway";
-const AGENTS: &str = "statefulset/sealane-agent";
-/// The maximum time for which requests may fail after a gateway is killed.
-const MAX_FAILURE_WINDOW: Duration = Duration::from_secs(2);
+pub(crate) const AGENTS: &str = "statefulset/sealane-agent";
 /// The lifetime of proxy certificates. Each is renewed every ten seconds.
 const SVID_TTL_FLAG: &str = "--svid-ttl=20s";
 
 #[test]
-fn any_pod_calls_services_of_another_network() {
-    in_clusters("any_pod_calls_services_of_another_network", async |env_dir| {
-        let folder = tempfile::tempdir()?;
-        let plans = plan(2, Topology::Networks, &[]).map_err(anyhow::Error::msg)?;
-        let product = product(folder.path(), "sidecar").await?;
-        let environment = &Environment::up_with(env_dir, &plans, &product).await?;
-        let pods = deploy_workloads(environment).await?;
-        let mut load = BackgroundTraffic::begin(environment).await?;
-        tokio::try_join!(
-            no_proxy::pods_without_a_proxy_call(environment, &pods),
-            async {
-                sidecars::the_called_side_knows_who_calls(environment).await?;
-                sidecars::a_port_of_the_pod_leads_to_an_import(environment).await?;
-                policies::a_policy_is_tried_and_then_holds(environment).await
-            },
-            mesh::local_calls_are_encrypted_and_authorized(environment, "west", "sidecar"),
-            async {
-                probes::probes_detect_a_dead_application(environment).await?;
-                end_users::deny_and_token_apply_to_plaintext_callers(environment).await
-            },
-            foreign::pods_call_a_foreign_service(environment, &product),
-            maintenance::rotate_root(environment, "east"),
-            maintenance::rotate_root(environment, "west"),
-        )?;
-        sidecars::no_sandbox_is_ready_without_capture(environment).await?;
-        // No other case may create a pod meanwhile, because it would get no sidecar.
-        maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await?;
-        load.assert_no_failures("certificates were renewed, roots were exchanged and the webhook was away")
-            .await?;
-
-        maintenance::without_the_store(environment, &mut load).await?;
-        tokio::try_join!(
-            maintenance::upgrade(environment, "east"),
-            maintenance::upgrade(environment, "west")
-        )?;
-        load.assert_no_failures("gateways and agents were upgraded, and gateways came and went").await?;
-        for cluster in ["east", "west"] {
-            environment.kill_one(cluster, "--role=gateway")?;
-            let lost = load.new_failures().await?;
-            let lasted = failure_window(&lost)?;
-            eprintln!("a gateway of {cluster} was killed: {} failures in {lasted:?}", lost.len());
-            benchmark::check_duration("period of failed requests", lasted, MAX_FAILURE_WINDOW)
-                .with_context(|| format!("{lost:#?}"))?;
-            environment.rolled_out(cluster, GATEWAYS).await?;
-        }
-        overlap::one_network_is_refused_before_calls_fail(&CliUser::new(environment, &product), &mut load)
-            .await
-    });
-}
-
-#[test]
-#[ignore = "part of the test above; this runs it alone, in one cluster"]
-fn meshed_pods_call_each_other() {
-    call_in_one_cluster("meshed_pods_call_each_other", "sidecar");
-}
-
-#[test]
 fn pods_in_node_mode_call_each_other() {
-    call_in_one_cluster("pods_in_node_mode_call_each_other", "node");
-}
-
-fn call_in_one_cluster(test: &str, mode: &str) {
-    in_clusters(test, async |env_dir| {
+    in_clusters("pods_in_node_mode_call_each_other", async |env_dir| {
         let folder = tempfile::tempdir()?;
         let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
-        let environment =
-            &Environment::up_with(env_dir, &plans, &product(folder.path(), mode).await?).await?;
+        let environment = &Environment::up_with(env_dir, &plans, &product(folder.path()).await?).await?;
         load_application_image(environment).await?;
-        mesh::local_calls_are_encrypted_and_authorized(environment, "east", mode).await
+        mesh::local_calls_are_encrypted_and_authorized(environment, "east", "node").await
     });
 }
 
-/// The Sealane installation for this test: two agents per cluster, so that one stays up during a rollout, and sidecar
-/// injection on.
-async fn product(folder: &Path, mode: &str) -> Result<Product> {
-    let file = folder.join("cluster.json");
+/// The Sealane installation for this test: two agents per cluster, so that one stays up during a rollout, sidecar
+/// injection and the node proxy.
+pub(crate) async fn product(folder: &Path) -> Result<Product> {
     // Keep the shutdown delay (`lingerSeconds`) short: the single node sees terminating pods at once.
     let values = json!({
         "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [SVID_TTL_FLAG]},
         "gateway": {"lingerSeconds": 5},
         "injection": fail_closed_injection(),
-        "nodeProxy": {"enabled": mode == "node"},
+        "nodeProxy": {"enabled": true},
     });
-    std::fs::write(&file, values.to_string())?;
-    let servers = folder.join("servers.json");
-    std::fs::write(&servers, json!({"bundles": {"enabled": true}}).to_string())?;
-    let values = vec![("sealane-cluster".to_owned(), file), ("sealane-federation".to_owned(), servers)];
-    Ok(Product { values, ..Product::of_this_build().await? })
+    let product = Product::of_this_build().await?.with_values(folder, "sealane-cluster", &values)?;
+    product.with_values(folder, "sealane-federation", &json!({"bundles": {"enabled": true}}))
 }
 
 /// Deploys the workloads. `west` gets two pods without a proxy, which respond with their names, and one pod with a sidecar.
-/// `east` gets an unexported pod of the same Service, and the clients. Returns the names of west's two pods without a proxy.
-async fn deploy_workloads(environment: &Environment) -> Result<BTreeSet<String>> {
-    load_application_image(environment).await?;
+/// `east` gets an unexported pod of the same Service, and the clients.
+pub(crate) async fn deploy_workloads(environment: &Environment) -> Result<()> {
     environment.apply("east", &shop("another").to_string()).await?;
     environment.apply("west", &application().to_string()).await?;
     tokio::try_join!(
@@ -160,22 +87,29 @@ async fn deploy_workloads(environment: &Environment) -> Result<BTreeSet<String>>
     .await?;
     tokio::try_join!(
         wait_for_pod(environment, "west", "guarded"),
-        wait_for_pod(environment, "east", "guest")
+        wait_for_pod(environment, "east", "guest"),
+        wait_for_pod(environment, "east", "client")
     )?;
-    let names = "--output=jsonpath={.items[*].metadata.name}";
-    let names = ["get", "pods", "--namespace=shop", "--selector=app=echo", names];
-    let pods = environment.kubectl("west", &names).await?;
-    Ok(pods.split_whitespace().map(str::to_owned).collect())
+    Ok(())
 }
 
 /// Waits until a pod of `shop` is ready.
 async fn wait_for_pod(environment: &Environment, cluster: &str, pod: &str) -> Result<()> {
-    let object = format!("pod/{pod}");
-    let wait = ["wait", "--namespace=shop", "--for=condition=Ready", &object, "--timeout=50s"];
-    let what = format!("{object} of {cluster} runs");
-    until_true(&what, POD_START_TIMEOUT, async || environment.kubectl(cluster, &wait).await.map(|_| true))
-        .await
-        .map(drop)
+    let shop = environment.namespace(cluster, "shop");
+    until_true(&format!("{pod} of {cluster} is ready"), POD_START_TIMEOUT, async || {
+        Ok(shop.condition(ObjectKind::Pod, pod, "Ready", "status").await? == "True")
+    })
+    .await
+    .map(drop)
+}
+
+/// Deletes a pod of `shop`, so that its probes and its sidecar take no processor time from later scenarios.
+async fn delete_pod(environment: &Environment, cluster: &str, pod: &str) -> Result<()> {
+    let path = format!("{}/{pod}", ObjectKind::Pod.path("shop"));
+    environment.api(cluster)?.request(http::Method::DELETE, &path, None).await?;
+    let is_gone =
+        async || Ok(environment.namespace(cluster, "shop").find(ObjectKind::Pod, pod).await?.is_none());
+    until_true(&format!("{pod} of {cluster} is gone"), POD_START_TIMEOUT, is_gone).await.map(drop)
 }
 
 fn application() -> Value {

@@ -213,9 +213,8 @@ pub(crate) async fn answers(environment: &Environment, from: &str, address: &str
 }
 
 pub(crate) async fn exec(environment: &Environment, cluster: &str, args: &[&str]) -> Result<String> {
-    let mut arguments = vec!["exec", "--namespace=shop", "client", "--"];
-    arguments.extend_from_slice(args);
-    environment.kubectl(cluster, &arguments).await
+    let quoted: Vec<String> = args.iter().map(|arg| format!("'{}'", arg.replace('\'', r"'\''"))).collect();
+    environment.namespace(cluster, "shop").shell("client", "client", &quoted.join(" ")).await
 }
 
 async fn field(environment: &Environment, cluster: &str, object: &str, path: &str) -> Result<String> {

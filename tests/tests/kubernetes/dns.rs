@@ -163,13 +163,13 @@ pub(crate) async fn names_resolve(environment: &Environment) -> Result<()> {
         Ok(true)
     })
     .await?;
-    answers(environment, "east", "echo.shop.svc.cluster.local", "east alone").await?;
+    answers(environment, "east", "echo.shop.svc.cluster.local", "east").await?;
 
     run(environment, &["dns", "undo"]).await?;
     let left = corefile().await?;
     ensure!(left == plain, "{left}");
     restart_dns(environment).await?;
-    answers(environment, "east", "echo.shop.svc.cluster.local", "east alone").await?;
+    answers(environment, "east", "echo.shop.svc.cluster.local", "east").await?;
     let output = exec(environment, "east", &["nslookup", name]).await;
     ensure!(!output.is_ok_and(|output| output.contains("10.9.8.7")), "it still answers");
     Ok(())

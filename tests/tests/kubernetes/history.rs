@@ -5,11 +5,9 @@ use sealane_tests::control_plane::{ControlPlane, Shape, UncachedApiServer};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// The API path of the only custom resource among [`KINDS`].
-pub(crate) const SERVICE_IMPORTS: &str = "apis/multicluster.x-k8s.io/v1beta1/namespaces/shop/serviceimports";
 /// The API paths of the kinds that the agent writes into namespaces.
 pub(crate) const KINDS: [&str; 3] = [
-    SERVICE_IMPORTS,
+    "apis/multicluster.x-k8s.io/v1beta1/namespaces/shop/serviceimports",
     "api/v1/namespaces/shop/services",
     "apis/discovery.k8s.io/v1/namespaces/shop/endpointslices",
 ];

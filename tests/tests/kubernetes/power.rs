@@ -1,7 +1,6 @@
 //! When a whole cluster on a flat network without gateways hangs or loses power, the others withdraw it. Losing only its
 //! agent does not withdraw it.
 
-use crate::cluster_outages;
 use anyhow::Result;
 use rustix::process::Signal;
 use sealane_tests::benchmark;
@@ -10,33 +9,32 @@ use sealane_tests::clusters::ClusterLossFixture;
 use std::time::Duration;
 
 /// The documented time within which the other clusters withdraw a lost one (docs/troubleshoot/failure-modes.md).
-pub(crate) const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(10);
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[test]
-fn flat_cluster_is_withdrawn_on_hang_or_power_loss_but_not_on_agent_loss() {
-    let name = "flat_cluster_is_withdrawn_on_hang_or_power_loss_but_not_on_agent_loss";
-    cluster_outages::assert_passed(name, |results| &results.power);
-}
-
-/// Stops the agent of `west`, then freezes all of `west`. Both run again at the end.
-pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
+/// Stops the agent of `west`. It runs again at the end, also after a failure.
+pub(crate) async fn stop_agent(losing: &ClusterLossFixture) -> Result<()> {
     scale_agent(losing, 0).await?;
-    losing.wait_for_standing("suspect").await?;
-    losing.stays_unchanged().await?;
-    scale_agent(losing, 1).await?;
-    losing.wait_for_standing("live").await?;
-
-    let hung = losing.measure_withdrawal(Signal::STOP).await?;
-    let back = losing.resume().await?;
-    println!("back after {back:?}");
-    benchmark::check_duration("withdrawal of a frozen cluster", hung, WITHDRAWAL_TIMEOUT)
+    let outage = async {
+        losing.wait_for_standing("suspect").await?;
+        losing.stays_unchanged().await
+    };
+    outage.await.and(scale_agent(losing, 1).await)?;
+    losing.wait_for_standing("live").await
 }
 
-/// Restarts what a failed [`scenario`] left stopped, so that the next scenario starts on healthy clusters.
-pub(crate) async fn recover(losing: &ClusterLossFixture) -> Result<()> {
-    losing.environment().signal("west", Signal::CONT)?;
-    scale_agent(losing, 1).await?;
-    losing.resume().await.map(drop)
+/// Freezes all of `west`. It runs again at the end, also after a failure.
+pub(crate) async fn freeze(losing: &ClusterLossFixture) -> Result<()> {
+    let hung = losing.measure_withdrawal(Signal::STOP).await;
+    let back = losing.resume().await;
+    benchmark::check_duration("withdrawal of a frozen cluster", hung?, WITHDRAWAL_TIMEOUT)?;
+    println!("back after {:?}", back?);
+    Ok(())
+}
+
+/// Kills `west` for good. This also proves that the earlier scenarios would have detected a withdrawal.
+pub(crate) async fn lose_power(losing: &ClusterLossFixture) -> Result<()> {
+    let lost = losing.measure_withdrawal(Signal::KILL).await?;
+    benchmark::check_duration("withdrawal of a cluster that lost its power", lost, WITHDRAWAL_TIMEOUT)
 }
 
 async fn scale_agent(losing: &ClusterLossFixture, replicas: u32) -> Result<()> {

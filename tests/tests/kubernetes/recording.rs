@@ -1,11 +1,11 @@
 //! Background watches that record every change to the objects that agents write into a cluster.
 
-use crate::history::{KINDS, SERVICE_IMPORTS, WatchChange};
+use crate::history::WatchChange;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::WAIT_TIMEOUT;
-use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::{Environment, ObjectKind};
 use serde_json::Value;
 use std::process::Stdio;
 use tempfile::NamedTempFile;
@@ -18,6 +18,7 @@ const WATCH_TIMEOUT_SECONDS: u32 = 3600;
 pub(crate) struct ChangeRecorder<'a> {
     environment: &'a Environment,
     cluster: String,
+    namespace: &'a str,
     watches: Vec<Watch>,
     /// The changes from watches that have ended.
     earlier: Vec<WatchChange>,
@@ -25,7 +26,7 @@ pub(crate) struct ChangeRecorder<'a> {
 
 /// A `kubectl` process that watches one kind.
 struct Watch {
-    kind: &'static str,
+    kind: ObjectKind,
     /// The objects that existed when the watch began.
     listed: Vec<Value>,
     kubectl: Child,
@@ -33,13 +34,20 @@ struct Watch {
 }
 
 impl Watch {
-    async fn begin(environment: &Environment, cluster: &str, kind: &'static str) -> Result<Self> {
-        let list = environment.kubectl(cluster, &["get", "--raw", &format!("/{kind}")]).await?;
+    async fn begin(
+        environment: &Environment,
+        cluster: &str,
+        namespace: &str,
+        kind: ObjectKind,
+    ) -> Result<Self> {
+        let path = kind.path(namespace);
+        let list =
+            environment.api(cluster)?.request(http::Method::GET, &path, None).await?.context("no list")?;
         let list: Value = serde_json::from_str(&list)?;
         let version = list["metadata"]["resourceVersion"].as_str().context("a list has a version")?;
         let listed = list["items"].as_array().context("a list has items")?.clone();
         let watch =
-            format!("/{kind}?watch=1&resourceVersion={version}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
+            format!("{path}?watch=1&resourceVersion={version}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
         let output = NamedTempFile::new()?;
         let mut kubectl = Command::from(environment.command("kubectl")?);
         kubectl.args(["--context", cluster, "get", "--raw", &watch]);
@@ -68,10 +76,26 @@ impl Watch {
 }
 
 impl<'a> ChangeRecorder<'a> {
-    /// Starts recording.
+    /// Starts recording the namespace `shop`.
     pub(crate) async fn begin(environment: &'a Environment, cluster: &str) -> Result<Self> {
-        let watches = try_join_all(KINDS.map(|kind| Watch::begin(environment, cluster, kind))).await?;
-        Ok(ChangeRecorder { environment, cluster: cluster.to_owned(), watches, earlier: Vec::new() })
+        Self::in_namespace(environment, cluster, "shop").await
+    }
+
+    pub(crate) async fn in_namespace(
+        environment: &'a Environment,
+        cluster: &str,
+        namespace: &'a str,
+    ) -> Result<Self> {
+        let kinds = [ObjectKind::ServiceImport, ObjectKind::Service, ObjectKind::EndpointSlice];
+        let watches =
+            try_join_all(kinds.map(|kind| Watch::begin(environment, cluster, namespace, kind))).await?;
+        Ok(ChangeRecorder {
+            environment,
+            cluster: cluster.to_owned(),
+            namespace,
+            watches,
+            earlier: Vec::new(),
+        })
     }
 
     /// Waits until a matching change is recorded.
@@ -93,9 +117,9 @@ impl<'a> ChangeRecorder<'a> {
         let mut changes = Vec::new();
         for watch in &mut self.watches {
             if let Some(status) = watch.kubectl.try_wait()? {
-                let is_expected = status.success() && watch.kind == SERVICE_IMPORTS;
-                ensure!(is_expected, "the watch of {} in {} ended: {status}", watch.kind, self.cluster);
-                let next = Watch::begin(self.environment, &self.cluster, watch.kind).await?;
+                let is_expected = status.success() && watch.kind == ObjectKind::ServiceImport;
+                ensure!(is_expected, "the watch of {:?} in {} ended: {status}", watch.kind, self.cluster);
+                let next = Watch::begin(self.environment, &self.cluster, self.namespace, watch.kind).await?;
                 self.earlier.extend(watch.changes_until(&next)?);
                 *watch = next;
             }

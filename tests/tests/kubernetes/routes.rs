@@ -3,7 +3,7 @@
 #[path = "routes/gateway_suite.rs"]
 mod gateway_suite;
 #[path = "routes/guides.rs"]
-mod guides;
+pub(crate) mod guides;
 #[path = "routes/mesh_suite.rs"]
 mod mesh_suite;
 #[path = "routes/status.rs"]
@@ -11,14 +11,12 @@ mod status;
 #[path = "routes/suite.rs"]
 mod suite;
 
+use crate::conformance::EXISTING_CLUSTERS_ENV_VAR;
 use anyhow::Result;
 use sealane_tests::clusters::layout::{Topology, plan};
 use sealane_tests::clusters::{Environment, EnvironmentDir, Product, fail_closed_injection};
 use sealane_tests::tools;
 use serde_json::json;
-
-/// Names running clusters to use instead of new ones. They need `injection.enabled` and `nodeProxy.enabled`.
-const EXISTING_CLUSTERS_ENV_VAR: &str = "SEALANE_CONFORMANCE";
 
 /// The kubectl arguments that install Gateway API's CRDs, as a cluster's owner does.
 fn install_crds_args() -> Result<Vec<String>> {
@@ -27,6 +25,7 @@ fn install_crds_args() -> Result<Vec<String>> {
 }
 
 /// Starts clusters with sidecar injection, the node proxy, and Gateways in `shop`. The last one then gets Gateway API's CRDs.
+/// Existing clusters need `injection.enabled` and `nodeProxy.enabled`.
 async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topology) -> Result<Environment> {
     let install_crds = install_crds_args()?;
     let plans = plan(count, topology, &[]).map_err(anyhow::Error::msg)?;

@@ -3,6 +3,8 @@
 //! `west` is a StatefulSet in the first release, and a Deployment in later ones.
 //!
 //! Terminating agents answer DNS queries until no more arrive, so no datagram is lost.
+//!
+//! The test has its own clusters, because they must never have had the CRDs of this build.
 
 use crate::clusters::POD_START_TIMEOUT;
 use crate::recording::ChangeRecorder;
@@ -10,15 +12,16 @@ use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::packages::ChartPackages;
 use sealane_tests::charts::{NAMESPACE, root};
-use sealane_tests::clusters::{Environment, Product, export, in_clusters_alone, two_flat_clusters};
-use sealane_tests::oci::product::program;
+use sealane_tests::clusters::{
+    Environment, ObjectKind, Product, export, in_clusters, program_image, two_flat_clusters,
+};
 use sealane_tests::previous_release::{self, PreviousRelease, ReleaseChoice};
 use sealane_tests::traffic::{RequestCounts, failures};
-use sealane_tests::{benchmark, binary, skip};
+use sealane_tests::{benchmark, skip};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 
 /// The image of the test applications.
 pub(crate) const IMAGE: &str = "docker.io/library/traffic:test";
@@ -59,13 +62,18 @@ mod older_releases {
             ReleaseChoice::Second,
         );
     }
+
+    #[test]
+    fn no_request_fails_in_an_upgrade_from_the_third_release() {
+        upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_third_release", ReleaseChoice::Third);
+    }
 }
 
 fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
     if let Some(reason) = previous_release::missing(release) {
         return skip(name, &reason);
     }
-    in_clusters_alone(name, async |env_dir| {
+    in_clusters(name, async |env_dir| {
         let versions = tokio::task::spawn_blocking(move || UpgradeVersions::make(release)).await??;
         let (now, previous) = (&versions.current, &versions.previous);
         let environment = &Environment::up_with(env_dir, &two_flat_clusters(), previous).await?;
@@ -164,10 +172,10 @@ async fn wait_for_released_gateways(environment: &Environment, release: ReleaseC
 
 /// Loads this build's image, and deploys and exports the application.
 async fn deploy_workloads(environment: &Environment, now: &Product) -> Result<()> {
-    environment.load(now.image().await?.path()).await?;
+    environment.load(&now.image().await?).await?;
     load_application_image(environment).await?;
     for cluster in ["east", "west"] {
-        environment.kubectl(cluster, &["create", "namespace", "shop"]).await?;
+        environment.create_namespace(cluster, "shop").await?;
     }
     environment.apply("east", &application().to_string()).await?;
     wait_for_endpoints(environment, 2).await
@@ -175,10 +183,8 @@ async fn deploy_workloads(environment: &Environment, now: &Product) -> Result<()
 
 /// Loads the application image on every node.
 pub(crate) async fn load_application_image(environment: &Environment) -> Result<()> {
-    let (archive, folder) = (NamedTempFile::new()?, TempDir::new()?);
-    let traffic = binary::stripped(Path::new(env!("CARGO_BIN_EXE_traffic")), folder.path());
-    program("traffic", &traffic, vec![IMAGE.to_owned()])?.write(archive.path())?;
-    environment.load(archive.path()).await.map(drop)
+    let pack = || program_image(Path::new(env!("CARGO_BIN_EXE_traffic")), IMAGE);
+    environment.load(&tokio::task::spawn_blocking(pack).await??).await.map(drop)
 }
 
 fn application() -> Value {
@@ -216,15 +222,9 @@ async fn scale(environment: &Environment, pods: usize) -> Result<()> {
 /// Waits until the EndpointSlices of `west` have this many endpoints from `east`.
 async fn wait_for_endpoints(environment: &Environment, pods: usize) -> Result<()> {
     until_true(&format!("west has {pods} endpoints"), PROPAGATION_TIMEOUT, async || {
-        let args = [
-            "get",
-            "endpointslices",
-            "--namespace=shop",
-            "--selector=multicluster.kubernetes.io/service-name=echo",
-            "--output=jsonpath={.items[*].endpoints[*].addresses[0]}",
-        ];
-        let addresses = environment.kubectl("west", &args).await?;
-        ensure!(addresses.split_whitespace().count() == pods, "it has {addresses:?}");
+        let labels = "multicluster.kubernetes.io/service-name=echo";
+        let addresses = environment.namespace("west", "shop").endpoint_fields(labels, "/addresses/0").await?;
+        ensure!(addresses.len() == pods, "it has {addresses:?}");
         Ok(true)
     })
     .await
@@ -234,18 +234,19 @@ async fn wait_for_endpoints(environment: &Environment, pods: usize) -> Result<()
 /// Waits until every Sealane pod runs this version, and `west` has only these gateways.
 async fn wait_for_version(environment: &Environment, version: &str, gateways: (&str, usize)) -> Result<()> {
     until_true(&format!("all is of {version}"), GATEWAY_REPLACEMENT_TIMEOUT, async || {
+        for (cluster, pods) in [("east", 5), ("west", 2 + gateways.1)] {
+            let images = environment
+                .namespace(cluster, NAMESPACE)
+                .fields(ObjectKind::Pod, "", "/spec/containers/0/image")
+                .await?;
+            let expected = vec![format!("sealane:{version}"); pods];
+            ensure!(images == expected, "{cluster} runs {images:?}, not {expected:?}");
+        }
         let named = "--field-selector=metadata.name=sealane-gateway";
         let args =
             ["get", "deployments.apps,statefulsets.apps", "--namespace", NAMESPACE, named, "--output=name"];
         let found = environment.kubectl("west", &args).await?;
         ensure!(found.trim() == gateways.0, "the gateways of west are {found:?}, not {}", gateways.0);
-        for (cluster, pods) in [("east", 5), ("west", 2 + gateways.1)] {
-            let images = "--output=jsonpath={.items[*].spec.containers[0].image}";
-            let output =
-                environment.kubectl(cluster, &["get", "pods", "--namespace", NAMESPACE, images]).await?;
-            let expected = vec![format!("sealane:{version}"); pods];
-            ensure!(output.split_whitespace().eq(&expected), "{cluster} runs {output}, not {expected:?}");
-        }
         Ok(true)
     })
     .await
@@ -301,24 +302,24 @@ impl<'a> ClientTraffic<'a> {
     async fn failure_log(&self) -> Result<String> {
         let mut text = String::new();
         for client in CLIENTS {
-            let log = self.log(client, &["--timestamps"]).await?;
+            let log = self.log(client, "timestamps=true").await?;
             text.extend(failures(&log).iter().map(|line| format!("{client}: {line}\n")));
         }
         Ok(text)
     }
 
     async fn counts(&self) -> Result<[RequestCounts; 2]> {
-        let count = async |client: &str| RequestCounts::last_of(&self.log(client, &["--tail=300"]).await?);
+        let count = async |client: &str| RequestCounts::last_of(&self.log(client, "tailLines=300").await?);
         Ok([count(CLIENTS[0]).await?, count(CLIENTS[1]).await?])
     }
 
     /// Reads a client pod's log. Fails if the client has restarted, because it would have lost its request counts.
-    async fn log(&self, client: &str, how: &[&str]) -> Result<String> {
-        let restarts = "--output=jsonpath={.status.containerStatuses[0].restartCount}";
+    async fn log(&self, client: &str, options: &str) -> Result<String> {
+        let shop = self.environment.namespace("west", "shop");
         let restarts =
-            self.environment.kubectl("west", &["get", "pod", client, "--namespace=shop", restarts]).await?;
+            shop.field(ObjectKind::Pod, client, "/status/containerStatuses/0/restartCount").await?;
         ensure!(restarts == "0", "{client} was restarted: {restarts}");
-        self.environment.kubectl("west", &[&["logs", "--namespace=shop", client], how].concat()).await
+        shop.log(client, client, options).await
     }
 }
 

@@ -6,7 +6,7 @@ use sealane_demo::harness::wait::until_true;
 use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{NAMESPACE, path};
-use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::{Environment, ObjectKind};
 use std::collections::BTreeSet;
 
 const FEDERATION: &str = "sealane-federation";
@@ -15,6 +15,8 @@ const AGENT: &str = "statefulset/sealane-agent";
 const SERVERS: &str = "statefulset/sealane-federation";
 /// Overrides pod anti-affinity, because the test has one node. A rule on a label that no node has is always satisfied.
 const ONE_MACHINE: &str = "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=sealane.test/none";
+/// No traffic is checked here, so terminating pods need not linger.
+const NO_LINGER: &str = "--set=agent.lingerSeconds=0,gateway.lingerSeconds=0";
 
 /// A chart and the values file to install it with.
 #[derive(Debug, Clone, Copy)]
@@ -111,6 +113,7 @@ impl HelmCluster<'_> {
         if let Some(variant) = release.variant {
             args.push(format!("--values={}", chart.join(variant).with_extension("yaml").display()));
         }
+        args.extend((release.chart == CLUSTER).then(|| NO_LINGER.to_owned()));
         args.extend(set.iter().map(|value| format!("--set={value}")));
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         self.environment.helm(self.cluster, &args).await.map(drop)
@@ -118,10 +121,9 @@ impl HelmCluster<'_> {
 
     /// Waits until the leader's pod has written the identity for backups into the Secret `sealane-backup`.
     pub(crate) async fn wait_for_backup_permission(self) -> Result<()> {
-        let identity = "--output=jsonpath={.data.identity\\.pem}";
-        let args = ["--namespace", NAMESPACE, "get", "secret/sealane-backup", identity];
+        let system = self.environment.namespace(self.cluster, NAMESPACE);
         until_true("there is an identity for backups", WAIT_TIMEOUT, async || {
-            let written = self.environment.kubectl(self.cluster, &args).await?;
+            let written = system.field(ObjectKind::Secret, "sealane-backup", "/data/identity.pem").await?;
             Ok(!written.trim().is_empty())
         })
         .await?;
@@ -141,12 +143,14 @@ impl HelmCluster<'_> {
         let example = chart.join("values-serviceaccount.yaml");
         let values = [example.as_path(), file.path()].map(|file| format!("--values={}", file.display()));
         let directory = chart.display().to_string();
-        environment.helm(cluster, &["install", CLUSTER, &directory, &values[0], &values[1]]).await?;
+        environment
+            .helm(cluster, &["install", CLUSTER, &directory, &values[0], &values[1], NO_LINGER])
+            .await?;
         environment.rolled_out(cluster, AGENT).await
     }
 
     /// Uninstalls Helm releases, and deletes the objects that they leave behind.
-    async fn uninstall(self, releases: &[&str]) -> Result<()> {
+    pub(crate) async fn uninstall(self, releases: &[&str]) -> Result<()> {
         self.helm_uninstall(releases).await?;
         self.delete_leftovers(releases).await
     }

@@ -1,20 +1,25 @@
 //! Waits for a workload's rollout, and diagnoses why it is not ready.
 
-use super::super::Environment;
-use super::super::command::{COMMAND_TIMEOUT, run};
+use super::super::{Environment, ObjectKind};
 use super::pod_status::{self, PodDiagnosis};
 use crate::charts::NAMESPACE;
-use anyhow::{Context, Result, bail};
-use serde_json::Value;
+use anyhow::{Result, bail};
+use sealane_demo::harness::wait::until_true;
+use serde_json::{Value, json};
+use std::convert::Infallible;
 use std::fmt::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The timeout for a workload's rollout on a busy machine.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(240);
 /// The wait for a rollout fails once a container has restarted this many times.
 const MAX_RESTARTS: u64 = 3;
-/// The kubectl flag that limits the log lines shown per container.
-const LOG_TAIL_FLAG: &str = "--tail=25";
+/// How often the pods are checked for a crash loop.
+const POD_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The number of log lines shown per container.
+const MAX_LOG_LINES: usize = 25;
+/// The namespace of the node proxy's pods.
+const NODE_NAMESPACE: &str = "sealane-node";
 
 /// Whether a pod's name belongs to a workload such as `statefulset/NAME`.
 fn belongs_to(pod: &str, workload: &str) -> bool {
@@ -28,12 +33,25 @@ impl Environment {
     /// # Errors
     /// Fails on timeout or a crash loop, with the pods' events and logs.
     pub async fn rolled_out(&self, cluster: &str, workload: &str) -> Result<()> {
-        let begun = Instant::now();
+        let args = ["--namespace", NAMESPACE, "rollout", "status", workload, "--timeout=55s"];
+        let is_complete = async || self.kubectl(cluster, &args).await.map(|_| true);
+        let result = tokio::select! {
+            result = until_true("the rollout is complete", ROLLOUT_TIMEOUT, is_complete) => result,
+            Err(error) = self.fail_on_crash_loop(cluster, workload) => Err(error),
+        };
+        let Err(error) = result else { return Ok(()) };
+        let mut pods = pod_status::of(&self.list(cluster, NAMESPACE, ObjectKind::Pod).await?);
+        pods.retain(|pod| !pod.ready);
+        let why = self.diagnosis(cluster, NAMESPACE, &pods).await;
+        bail!("{workload} of {cluster} does not become ready: {error:#}\n{why}");
+    }
+
+    /// Logs which pods are not ready, until one of the workload's is in a crash loop.
+    async fn fail_on_crash_loop(&self, cluster: &str, workload: &str) -> Result<Infallible> {
         let mut last_reported = String::new();
         loop {
-            let args = ["--namespace", NAMESPACE, "rollout", "status", workload, "--timeout=5s"];
-            let Err(refused) = self.kubectl(cluster, &args).await else { return Ok(()) };
-            let pods = pod_status::of(&self.json(cluster, &["get", "pods"]).await?);
+            tokio::time::sleep(POD_POLL_INTERVAL).await;
+            let pods = pod_status::of(&self.list(cluster, NAMESPACE, ObjectKind::Pod).await?);
             let waiting: Vec<&PodDiagnosis> = pods.iter().filter(|pod| !pod.ready).collect();
             let states: Vec<String> =
                 waiting.iter().map(|pod| format!("{} {}", pod.name, pod.state)).collect();
@@ -44,9 +62,8 @@ impl Environment {
             }
             let crashing =
                 waiting.iter().any(|pod| pod.restarts >= MAX_RESTARTS && belongs_to(&pod.name, workload));
-            if crashing || begun.elapsed() > ROLLOUT_TIMEOUT {
-                let why = self.diagnosis(cluster, &waiting).await;
-                bail!("{workload} of {cluster} does not become ready: {refused:#}\n{why}");
+            if crashing {
+                bail!("a pod is in a crash loop");
             }
         }
     }
@@ -54,12 +71,11 @@ impl Environment {
     /// The state, events and log tails of Sealane's pods in every cluster, for debugging a failed test.
     pub async fn diagnose_all(&self) -> String {
         let mut text = String::new();
-        for plan in self.plans() {
-            let _ = writeln!(text, "==== {}", plan.name);
-            match self.json(&plan.name, &["get", "pods"]).await {
+        for (plan, namespace) in self.plans().flat_map(|plan| [(plan, NAMESPACE), (plan, NODE_NAMESPACE)]) {
+            let _ = writeln!(text, "==== {}, {namespace}", plan.name);
+            match self.list(&plan.name, namespace, ObjectKind::Pod).await {
                 Ok(list) => {
-                    let pods = pod_status::of(&list);
-                    text.push_str(&self.diagnosis(&plan.name, &pods.iter().collect::<Vec<_>>()).await);
+                    text.push_str(&self.diagnosis(&plan.name, namespace, &pod_status::of(&list)).await)
                 }
                 Err(error) => {
                     let _ = writeln!(text, "its pods can not be read: {error:#}");
@@ -70,9 +86,9 @@ impl Environment {
     }
 
     /// Describes pods that are not ready: their waiting reasons, events and last log lines.
-    async fn diagnosis(&self, cluster: &str, waiting: &[&PodDiagnosis]) -> String {
+    async fn diagnosis(&self, cluster: &str, namespace: &str, waiting: &[PodDiagnosis]) -> String {
         let mut text = String::new();
-        let events = match self.json(cluster, &["get", "events"]).await {
+        let events = match self.list(cluster, namespace, ObjectKind::Event).await {
             Ok(events) => events,
             Err(error) => {
                 let _ = writeln!(text, "the events can not be read: {error:#}");
@@ -85,19 +101,11 @@ impl Environment {
                 let _ = writeln!(text, "   event: {line}");
             }
             for container in &pod.started {
-                for previous in ["--previous=true", "--previous=false"] {
-                    let args = [
-                        "--namespace",
-                        NAMESPACE,
-                        "logs",
-                        &pod.name,
-                        "-c",
-                        container,
-                        LOG_TAIL_FLAG,
-                        previous,
-                    ];
-                    // Ignore errors: `logs --previous` fails for most containers, because they have not restarted.
-                    let Ok(lines) = self.kubectl(cluster, &args).await else { continue };
+                for previous in [true, false] {
+                    let options = format!("tailLines={MAX_LOG_LINES}&previous={previous}");
+                    let log = self.namespace(cluster, namespace).log(&pod.name, container, &options).await;
+                    // Most containers have no previous log, because they have not restarted.
+                    let Ok(lines) = log else { continue };
                     for line in lines.lines() {
                         let _ = writeln!(text, "   {container}: {line}");
                     }
@@ -110,13 +118,8 @@ impl Environment {
         text
     }
 
-    /// Runs kubectl in Sealane's namespace and parses its JSON output.
-    async fn json(&self, cluster: &str, args: &[&str]) -> Result<Value> {
-        let mut command = self.command("kubectl")?;
-        command.args(["--context", cluster, "--namespace", NAMESPACE, "--output=json"]).args(args);
-        command.stdin(std::process::Stdio::null());
-        let text = run(&mut command.into(), COMMAND_TIMEOUT).await?;
-        serde_json::from_str(&text).context("kubectl writes no JSON")
+    async fn list(&self, cluster: &str, namespace: &str, kind: ObjectKind) -> Result<Value> {
+        Ok(json!({"items": self.namespace(cluster, namespace).list(kind, "").await?}))
     }
 }
 

@@ -4,6 +4,7 @@ use super::mesh::{MeshNamespace, PORT};
 use anyhow::Result;
 use sealane_core::labels::PROXY_CONTAINER;
 use sealane_core::net::ports::SIDECAR_ADMIN_PORT;
+use sealane_tests::clusters::note;
 
 const POD_JSONPATH: &str = r"{.status.podIP} inject-status=[{.metadata.annotations.sealane\.dev/inject-status}] restarts=[{.status.initContainerStatuses[*].restartCount}/{.status.containerStatuses[*].restartCount}]";
 /// Matches the sidecar's metrics whose values indicate a failure.
@@ -31,7 +32,7 @@ async fn describe_pod(mesh: &MeshNamespace<'_>, pod: &str) -> String {
         Ok(log) => log,
         Err(error) => return format!("{pod}: {status} no sidecar log: {}", one_line(Err(error))),
     };
-    eprintln!("-- the sidecar of {pod}\n{log}");
+    note(format!("-- the sidecar of {pod}\n{log}"));
     let mut lines = log.lines().rev().filter(|line| !line.contains(ROUTINE_WARNING));
     let warning = lines.find_map(|line| line.split_once(" WARN ").or_else(|| line.split_once(" ERROR ")));
     let warning = warning.map_or("none", |(_, message)| message);

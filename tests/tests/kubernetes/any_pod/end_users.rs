@@ -6,10 +6,10 @@ use crate::clusters::POD_START_TIMEOUT;
 use crate::end_user_fixture::{CLOSED_PORT, PORT, REQUESTS, policy};
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::{Environment, ObjectKind};
 use serde_json::{Value, json};
 
-pub(super) async fn deny_and_token_apply_to_plaintext_callers(environment: &Environment) -> Result<()> {
+pub(crate) async fn deny_and_token_apply_to_plaintext_callers(environment: &Environment) -> Result<()> {
     environment.apply("west", &policy("login", &[]).to_string()).await?;
     wait_for_condition(environment, "Accepted").await?;
     environment.apply("west", &pod().to_string()).await?;
@@ -31,12 +31,10 @@ pub(super) async fn deny_and_token_apply_to_plaintext_callers(environment: &Envi
 }
 
 async fn wait_for_condition(environment: &Environment, condition: &str) -> Result<()> {
-    let path = format!("--output=jsonpath={{.status.conditions[?(@.type=='{condition}')]}}");
+    let shop = environment.namespace("west", "shop");
     until_true(&format!("the policy is {condition}"), POD_START_TIMEOUT, async || {
-        let found = environment
-            .kubectl("west", &["get", "--namespace=shop", "accesspolicy/end-users", &path])
-            .await?;
-        ensure!(found.contains("True"), "{found}");
+        let field = async |name| shop.condition(ObjectKind::AccessPolicy, "end-users", condition, name).await;
+        ensure!(field("status").await? == "True", "{}", field("message").await?);
         Ok(true)
     })
     .await

@@ -14,20 +14,15 @@ use std::process::Stdio;
 
 /// Sends a request from a pod of `east`, and returns the response's body.
 async fn get(environment: &Environment, pod: &str, (host, port): (&str, u16), path: &str) -> Result<String> {
-    let (container, call) = (
-        format!("--container={pod}"),
-        format!("printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' | nc -w 5 {host} {port}"),
-    );
-    let response = environment
-        .kubectl("east", &["exec", "--namespace=shop", pod, &container, "--", "sh", "-c", &call])
-        .await?;
+    let call = format!("printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' | nc -w 5 {host} {port}");
+    let response = environment.namespace("east", "shop").shell(pod, pod, &call).await?;
     let (head, body) =
         response.split_once("\r\n\r\n").with_context(|| format!("the response is {response:?}"))?;
     ensure!(head.contains(" 200 "), "{response}");
     Ok(body.to_owned())
 }
 
-pub(super) async fn pods_call_a_foreign_service(environment: &Environment, product: &Product) -> Result<()> {
+pub(crate) async fn pods_call_a_foreign_service(environment: &Environment, product: &Product) -> Result<()> {
     let (address, folder) = (node(environment, "east")?, tempfile::tempdir()?);
     let node_name = environment.plans().find(|plan| plan.name == "east").context("no east")?.first().name();
     let program = SPIFFE_PEER.ready().await?.display().to_string();
@@ -92,10 +87,10 @@ pub(super) async fn pods_call_a_foreign_service(environment: &Environment, produ
         })
         .await?;
     }
-    injected_sidecar_serves_the_workload_api(environment).await
+    Ok(())
 }
 
-async fn injected_sidecar_serves_the_workload_api(environment: &Environment) -> Result<()> {
+pub(crate) async fn injected_sidecar_serves_the_workload_api(environment: &Environment) -> Result<()> {
     let mut pod = shop("east")["items"][2].clone();
     pod["metadata"]["name"] = json!("own-tls");
     pod["metadata"]["labels"] = json!({"app": "own-tls", LABEL: "enabled"});
@@ -106,5 +101,6 @@ async fn injected_sidecar_serves_the_workload_api(environment: &Environment) -> 
     super::wait_for_pod(environment, "east", "own-tls").await?;
     let connect =
         ["exec", "--namespace=shop", "own-tls", "--container=client", "--", "nc", "-zU", "/spiffe/socket"];
-    environment.kubectl("east", &connect).await.map(drop)
+    environment.kubectl("east", &connect).await?;
+    super::delete_pod(environment, "east", "own-tls").await
 }

@@ -10,6 +10,7 @@ use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::Environment;
 use sealane_tests::traffic::{RequestCounts, failures};
 use serde_json::json;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The number of new responses that each failure check waits for. They take longer than the request timeout, so the check
@@ -21,13 +22,20 @@ const BARE_CLIENT: &str = "caller";
 const SIDECAR_CLIENT: &str = "sided";
 
 /// The client pods of `east`, which each call four times a second, and how many of their logged failures were already seen.
-pub(super) struct BackgroundTraffic<'a> {
-    environment: &'a Environment,
-    callers: [(&'static str, usize); 2],
+pub(crate) struct BackgroundTraffic {
+    environment: Environment,
+    callers: [(&'static str, AtomicUsize); 2],
 }
 
-impl<'a> BackgroundTraffic<'a> {
-    pub(super) async fn begin(environment: &'a Environment) -> Result<Self> {
+impl BackgroundTraffic {
+    pub(crate) fn new(environment: Environment) -> Self {
+        BackgroundTraffic {
+            environment,
+            callers: [BARE_CLIENT, SIDECAR_CLIENT].map(|name| (name, AtomicUsize::new(0))),
+        }
+    }
+
+    pub(crate) async fn start(&self) -> Result<()> {
         let call = |name: &str, target: &str, expected: &str| {
             let (target, expected) = (format!("--target={target}"), format!("--expected=here is {expected}"));
             client(name, &["call", &target, &expected, "--every-ms=250"])
@@ -36,17 +44,15 @@ impl<'a> BackgroundTraffic<'a> {
         let mut sided = call(SIDECAR_CLIENT, &format!("{GUARDED}:81"), "guarded");
         sided["metadata"]["labels"] = json!({LABEL: "enabled"});
         for caller in [bare, sided] {
-            environment.apply("east", &caller.to_string()).await?;
+            self.environment.apply("east", &caller.to_string()).await?;
         }
-        let mut load = BackgroundTraffic { environment, callers: [(BARE_CLIENT, 0), (SIDECAR_CLIENT, 0)] };
-        until_true("there is load", POD_START_TIMEOUT, async || Ok(!load.answered().await?.contains(&0)))
+        until_true("there is load", POD_START_TIMEOUT, async || Ok(!self.answered().await?.contains(&0)))
             .await?;
-        load.assert_no_failures("nothing happened").await?;
-        Ok(load)
+        self.assert_no_failures("nothing happened").await
     }
 
     /// Waits for more responses, and returns the failures since the last check.
-    pub(super) async fn new_failures(&mut self) -> Result<Vec<String>> {
+    pub(super) async fn new_failures(&self) -> Result<Vec<String>> {
         let enough = self.answered().await?.map(|count| count + RESPONSES_PER_CHECK);
         until_true("more is answered", POD_START_TIMEOUT, async || {
             let answered = self.answered().await?;
@@ -54,19 +60,18 @@ impl<'a> BackgroundTraffic<'a> {
         })
         .await?;
         let mut lost = Vec::new();
-        let mut callers = self.callers;
-        for (caller, known) in &mut callers {
-            let log = self.log(caller, "--timestamps").await?;
+        for (caller, known) in &self.callers {
+            let log = self.log(caller, "timestamps=true").await?;
             let found = failures(&log);
-            lost.extend(found.iter().skip(*known).map(|line| (*line).to_owned()));
-            *known = found.len();
+            lost.extend(
+                found.iter().skip(known.swap(found.len(), Ordering::Relaxed)).map(|line| (*line).to_owned()),
+            );
         }
-        self.callers = callers;
         Ok(lost)
     }
 
     /// Waits for more responses, and fails if any request failed.
-    pub(super) async fn assert_no_failures(&mut self, meanwhile: &str) -> Result<()> {
+    pub(crate) async fn assert_no_failures(&self, meanwhile: &str) -> Result<()> {
         let lost = self.new_failures().await?;
         ensure!(lost.is_empty(), "requests failed while {meanwhile}: {lost:#?}");
         Ok(())
@@ -75,14 +80,13 @@ impl<'a> BackgroundTraffic<'a> {
     /// The number of successful requests of each client pod.
     async fn answered(&self) -> Result<[u64; 2]> {
         let count = async |caller: &str| -> Result<u64> {
-            Ok(RequestCounts::last_of(&self.log(caller, "--tail=300").await?)?.answered)
+            Ok(RequestCounts::last_of(&self.log(caller, "tailLines=300").await?)?.answered)
         };
         Ok([count(BARE_CLIENT).await?, count(SIDECAR_CLIENT).await?])
     }
 
-    async fn log(&self, caller: &str, how: &str) -> Result<String> {
-        let container = format!("--container={caller}");
-        self.environment.kubectl("east", &["logs", "--namespace=shop", caller, &container, how]).await
+    async fn log(&self, caller: &str, options: &str) -> Result<String> {
+        self.environment.namespace("east", "shop").log(caller, caller, options).await
     }
 }
 

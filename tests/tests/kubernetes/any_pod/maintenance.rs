@@ -1,22 +1,29 @@
 //! Routine maintenance: root rotation, upgrades and temporary outages.
 
-use super::load::BackgroundTraffic;
+use super::load::{BackgroundTraffic, failure_window};
 use super::{AGENTS, GATEWAYS, sidecars};
 use crate::clusters::POD_START_TIMEOUT;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
+use sealane_tests::benchmark;
 use sealane_tests::charts::{self, NAMESPACE};
-use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::{Environment, ObjectKind};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 const STORE: &str = "statefulset/sealane-federation";
 /// The minimum duration of the federation servers' outage.
 const STORE_OUTAGE_PERIOD: Duration = Duration::from_secs(60);
+/// The maximum time for which requests may fail after a gateway is killed.
+const MAX_FAILURE_WINDOW: Duration = Duration::from_secs(2);
+
+pub(crate) async fn roots_rotate(environment: &Environment) -> Result<()> {
+    tokio::try_join!(rotate_root(environment, "east"), rotate_root(environment, "west")).map(drop)
+}
 
 /// A cluster starts a root rotation. All new proxy certificates are signed by the new root, and each proxy gets one within
 /// ten seconds. The previous root stays trusted for the maximum certificate lifetime.
-pub(super) async fn rotate_root(environment: &Environment, cluster: &str) -> Result<()> {
+async fn rotate_root(environment: &Environment, cluster: &str) -> Result<()> {
     let rotate = ["exec", "--namespace", NAMESPACE, "sealane-agent-0", "--", "/sealane", "agent"];
     let rotate = [&rotate[..], &["rotate-root", "--dir", "/var/lib/sealane"]].concat();
     let output = environment.kubectl(cluster, &rotate).await?;
@@ -28,7 +35,7 @@ pub(super) async fn rotate_root(environment: &Environment, cluster: &str) -> Res
 
 /// Breaks the webhook by pointing the API server of `east` at a port that its Service lacks. Meanwhile it has the chart's
 /// default failure policy.
-pub(super) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhook(
+pub(crate) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhook(
     environment: &Environment,
 ) -> Result<()> {
     for (port, failure_policy, status) in [(444, "Ignore", ""), (443, "Fail", "injected")] {
@@ -45,27 +52,42 @@ pub(super) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhoo
 }
 
 /// Takes the federation servers down for a minute, which is longer than any lease lasts.
-pub(super) async fn without_the_store(
-    environment: &Environment,
-    load: &mut BackgroundTraffic<'_>,
-) -> Result<()> {
+pub(crate) async fn without_the_store(environment: &Environment, load: &BackgroundTraffic) -> Result<()> {
     scale(environment, "east", STORE, "--replicas=0").await?;
-    let get = ["get", "pod/sealane-federation-0", "--namespace", NAMESPACE, "--ignore-not-found"];
+    let system = environment.namespace("east", NAMESPACE);
     until_true("the store is away", POD_START_TIMEOUT, async || {
-        Ok(environment.kubectl("east", &get).await?.is_empty())
+        Ok(system.find(ObjectKind::Pod, "sealane-federation-0").await?.is_none())
     })
     .await?;
-    let since = Instant::now();
-    while since.elapsed() < STORE_OUTAGE_PERIOD {
+    let (since, mut outage) = (Instant::now(), Ok(()));
+    while outage.is_ok() && since.elapsed() < STORE_OUTAGE_PERIOD {
         // This loop needs no sleep, because each `assert_no_failures` call waits for more responses.
-        load.assert_no_failures("the store was away").await?;
+        outage = load.assert_no_failures("the store was away").await;
     }
-    scale(environment, "east", STORE, "--replicas=1").await?;
+    outage.and(scale(environment, "east", STORE, "--replicas=1").await)?;
     load.assert_no_failures("the store came back").await
 }
 
+pub(crate) async fn kill_gateways(environment: &Environment, load: &BackgroundTraffic) -> Result<()> {
+    for cluster in ["east", "west"] {
+        environment.kill_one(cluster, "--role=gateway")?;
+        let lost = load.new_failures().await?;
+        let lasted = failure_window(&lost)?;
+        eprintln!("a gateway of {cluster} was killed: {} failures in {lasted:?}", lost.len());
+        benchmark::check_duration("period of failed requests", lasted, MAX_FAILURE_WINDOW)
+            .with_context(|| format!("{lost:#?}"))?;
+        environment.rolled_out(cluster, GATEWAYS).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn upgrade_both(environment: &Environment, load: &BackgroundTraffic) -> Result<()> {
+    tokio::try_join!(upgrade(environment, "east"), upgrade(environment, "west"))?;
+    load.assert_no_failures("gateways and agents were upgraded, and gateways came and went").await
+}
+
 /// Rolls agents and gateways with a chart upgrade, then scales the gateways up and down.
-pub(super) async fn upgrade(environment: &Environment, cluster: &str) -> Result<()> {
+async fn upgrade(environment: &Environment, cluster: &str) -> Result<()> {
     let chart = charts::path("sealane-cluster").display().to_string();
     let changed = "--set-string=agent.podAnnotations.upgraded=yes,gateway.podAnnotations.upgraded=yes";
     environment.helm(cluster, &["upgrade", "sealane-cluster", &chart, "--reuse-values", changed]).await?;

@@ -24,7 +24,7 @@ pub(super) struct MeshNamespace<'a> {
     cluster: &'a str,
 }
 
-pub(super) async fn local_calls_are_encrypted_and_authorized(
+pub(crate) async fn local_calls_are_encrypted_and_authorized(
     environment: &Environment,
     cluster: &str,
     mode: &str,
@@ -95,12 +95,8 @@ impl MeshNamespace<'_> {
 
     /// Calls a host from a pod. The response is empty if the call is refused.
     async fn call(&self, pod: &str, host: &str) -> Result<String> {
-        // Change the case inside the pod: the output of `kubectl exec` crosses the node's loopback interface in plaintext.
-        let script = format!("nc -d -w 5 {host} {PORT} 2>/dev/null | tr a-z A-Z");
-        Ok(self
-            .kubectl(&["exec", pod, "--container=client", "--", "sh", "-c", &script])
-            .await?
-            .to_lowercase())
+        let script = format!("nc -d -w 5 {host} {PORT} || true");
+        self.environment.namespace(self.cluster, NAMESPACE).shell(pod, "client", &script).await
     }
 
     async fn expect_response(&self, pod: &str, host: &str, prefix: &str) -> Result<()> {

@@ -7,7 +7,9 @@ use crate::first_call::node;
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
-use sealane_tests::clusters::{Environment, ISOLATION_NAMESPACE, PLAINTEXT_NODE_PORT, export, shop};
+use sealane_tests::clusters::{
+    Environment, ISOLATION_NAMESPACE, ObjectKind, PLAINTEXT_NODE_PORT, export, shop,
+};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -15,14 +17,11 @@ const HEADLESS: &str = "nodes.shop.svc.clusterset.local.";
 /// The common prefix of both clusters' Service IP addresses. No pod address has this prefix.
 const SERVICE_IP_PREFIX: &str = "10.120.";
 
-pub(super) async fn pods_without_a_proxy_call(
-    environment: &Environment,
-    pods: &BTreeSet<String>,
-) -> Result<()> {
-    called(environment, pods).await?;
-    headless(environment, pods).await?;
-    refused(environment).await?;
-    traffic_is_encrypted(environment).await
+/// The names of the pods behind the Services `echo` and `nodes` of `west`.
+async fn exported_pods(environment: &Environment) -> Result<BTreeSet<String>> {
+    let names =
+        environment.namespace("west", "shop").fields(ObjectKind::Pod, "app=echo", "/metadata/name").await?;
+    Ok(names.into_iter().collect())
 }
 
 /// A command that opens one connection and reads the server's greeting.
@@ -39,7 +38,8 @@ async fn responding_pod(environment: &Environment, address: &str, port: u16) -> 
 }
 
 /// Checks that all exported pods respond, and no others.
-async fn called(environment: &Environment, pods: &BTreeSet<String>) -> Result<()> {
+pub(crate) async fn a_pod_without_a_proxy_reaches_all_exported_pods(environment: &Environment) -> Result<()> {
+    let pods = &exported_pods(environment).await?;
     let mut answered = BTreeSet::new();
     until_true(&format!("{pods:?} answer"), POD_START_TIMEOUT, async || {
         let name = responding_pod(environment, NAME, 80).await?;
@@ -53,7 +53,8 @@ async fn called(environment: &Environment, pods: &BTreeSet<String>) -> Result<()
 
 /// A headless name never resolves to a remote pod's address. Eventually it has one address per pod, which forwards to that
 /// pod.
-async fn headless(environment: &Environment, pods: &BTreeSet<String>) -> Result<()> {
+pub(crate) async fn a_headless_name_leads_to_each_remote_pod(environment: &Environment) -> Result<()> {
+    let pods = &exported_pods(environment).await?;
     environment.apply("west", &export("nodes").to_string()).await?;
     let mut addresses = BTreeSet::new();
     until_true(&format!("{HEADLESS} has an address for each pod"), POD_START_TIMEOUT, async || {
@@ -80,7 +81,7 @@ async fn headless(environment: &Environment, pods: &BTreeSet<String>) -> Result<
 
 /// A host-network pod has the node's address, which does not identify it, so its calls are refused while others succeed. An
 /// Event says why.
-async fn refused(environment: &Environment) -> Result<()> {
+pub(crate) async fn a_host_network_pod_is_refused(environment: &Environment) -> Result<()> {
     let mut pod = shop("another")["items"][2].clone();
     pod["metadata"]["name"] = json!("host");
     pod["spec"]["hostNetwork"] = json!(true);
@@ -92,16 +93,15 @@ async fn refused(environment: &Environment) -> Result<()> {
     let address = environment.kubectl("east", &address).await?;
     let ask = format!("{}; echo asked", call(&address, 80));
     for _ in 0..5 {
-        let host = ["exec", "--namespace=shop", "host", "--", "sh", "-c", &ask];
-        let output = environment.kubectl("east", &host).await?;
+        let output = environment.namespace("east", "shop").shell("host", "client", &ask).await?;
         ensure!(output == "asked\n", "a pod on the network of its node is answered {output:?}");
         let output = exec(environment, "east", &["sh", "-c", &ask]).await?;
         ensure!(output.starts_with("here is "), "another pod is answered {output:?}");
     }
-    let messages = "--output=jsonpath={.items[?(@.reason=='CallRefused')].message}";
     until_true("an Event says why", POD_START_TIMEOUT, async || {
-        let output =
-            environment.kubectl("east", &["get", "events", "--namespace", NAMESPACE, messages]).await?;
+        let events = environment.namespace("east", NAMESPACE).list(ObjectKind::Event, "").await?;
+        let refusals = events.iter().filter(|event| event["reason"] == "CallRefused");
+        let output: String = refusals.map(|event| event["message"].to_string()).collect();
         ensure!(output.contains("to shop/echo: its address belongs to no pod"), "the Events say {output:?}");
         Ok(true)
     })
@@ -110,7 +110,7 @@ async fn refused(environment: &Environment) -> Result<()> {
 }
 
 /// A packet capture between the clusters shows neither request nor response. Without the gateways it shows both.
-async fn traffic_is_encrypted(environment: &Environment) -> Result<()> {
+pub(crate) async fn traffic_between_clusters_is_encrypted(environment: &Environment) -> Result<()> {
     let mut letters = export(ISOLATION_NAMESPACE);
     letters["metadata"]["namespace"] = json!(ISOLATION_NAMESPACE);
     environment.apply("west", &letters.to_string()).await?;

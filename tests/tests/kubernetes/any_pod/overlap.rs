@@ -7,9 +7,9 @@ use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
 
 /// A user puts both clusters in one network. The command for the second is refused, and no call fails.
-pub(super) async fn one_network_is_refused_before_calls_fail(
+pub(crate) async fn one_network_is_refused_before_calls_fail(
     user: &CliUser<'_>,
-    load: &mut BackgroundTraffic<'_>,
+    load: &BackgroundTraffic,
 ) -> Result<()> {
     user.json(&add("east", &["--network", "flat"])).await?;
     until_true("calls go through the gateways", POD_START_TIMEOUT, async || {

@@ -6,7 +6,7 @@ use crate::port_forward::get_via_port_forward;
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
-use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::{Environment, ObjectKind};
 use serde_json::json;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const GREETING: &str = "here is guarded\n";
 
 /// Tests an AccessPolicy first in audit mode, then enforced. It allows the ServiceAccount of the pod `client`, but not that
 /// of the pod `guest`.
-pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) -> Result<()> {
+pub(crate) async fn a_policy_is_tried_and_then_holds(environment: &Environment) -> Result<()> {
     until_true("the guest keeps a connection", POD_START_TIMEOUT, async || {
         Ok(log(environment).await?.ends_with(GREETING))
     })
@@ -34,9 +34,11 @@ pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) 
         "the policy names the guest, whichever replica the sidecar reports to",
         POD_START_TIMEOUT,
         async || {
-            let object = ["get", "accesspolicy/guarded", "--namespace=shop"];
-            let path = "--output=jsonpath={.status.conditions[?(@.type=='CallersRefused')].message}";
-            Ok(environment.kubectl("west", &[&object[..], &[path]].concat()).await?.contains(GUEST))
+            let shop = environment.namespace("west", "shop");
+            Ok(shop
+                .condition(ObjectKind::AccessPolicy, "guarded", "CallersRefused", "message")
+                .await?
+                .contains(GUEST))
         },
     )
     .await?;
@@ -83,5 +85,5 @@ async fn is_reported(environment: &Environment) -> Result<bool> {
 
 /// The log of the pod `guest`, which records the data and disconnects of its connection.
 async fn log(environment: &Environment) -> Result<String> {
-    environment.kubectl("east", &["logs", "--namespace=shop", "guest", "--container=guest"]).await
+    environment.namespace("east", "shop").log("guest", "guest", "").await
 }

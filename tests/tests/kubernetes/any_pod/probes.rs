@@ -6,7 +6,7 @@ use crate::clusters::POD_START_TIMEOUT;
 use crate::upgrade::IMAGE;
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::clusters::{Environment, shop};
+use sealane_tests::clusters::{Environment, ObjectKind, shop};
 use sealane_tests::traffic::PATH;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -14,15 +14,15 @@ use std::collections::BTreeSet;
 /// The names of the application container, and of one container per kind of probe.
 const ALL: [&str; 5] = ["app", "exec", "grpc", "http", "tcp"];
 
-pub(super) async fn probes_detect_a_dead_application(environment: &Environment) -> Result<()> {
+pub(crate) async fn probes_detect_a_dead_application(environment: &Environment) -> Result<()> {
     let policy = json!({
         "apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
-        "metadata": {"name": "strict", "namespace": "shop"},
+        "metadata": {"name": "probed", "namespace": "shop"},
         "spec": {"podSelector": {"matchLabels": {"app": "strict"}}, "mtls": "Strict"},
     });
     environment.apply("west", &policy.to_string()).await?;
     let wait =
-        ["wait", "--namespace=shop", "--for=condition=Accepted", "accesspolicy/strict", "--timeout=50s"];
+        ["wait", "--namespace=shop", "--for=condition=Accepted", "accesspolicy/probed", "--timeout=50s"];
     until_true("the policy is known", POD_START_TIMEOUT, async || {
         environment.kubectl("west", &wait).await.map(|_| true)
     })
@@ -43,16 +43,20 @@ async fn probed(environment: &Environment, name: &str, port: u16, answer: &str) 
     let output = environment.shell("west", &ask).await?;
     ensure!(output == answer, "{name} answers {output:?} to a pod without a proxy, not {answer:?}");
     environment.kill_one("west", &listen(port))?;
-    ready(environment, name, &[]).await
+    ready(environment, name, &[]).await?;
+    super::delete_pod(environment, "west", name).await
 }
 
 /// Waits until exactly these containers of a pod are ready.
 async fn ready(environment: &Environment, pod: &str, expected: &[&str]) -> Result<()> {
-    let (object, expected) = (format!("pod/{pod}"), expected.iter().copied().collect::<BTreeSet<_>>());
-    let path = "--output=jsonpath={range .status.containerStatuses[?(@.ready==true)]}{.name} {end}";
+    let expected: BTreeSet<&str> = expected.iter().copied().collect();
     until_true(&format!("{expected:?} of {pod} are ready"), POD_START_TIMEOUT, async || {
-        let output = environment.kubectl("west", &["get", "--namespace=shop", &object, path]).await?;
-        let found: BTreeSet<&str> = output.split_whitespace().collect();
+        let object = environment.namespace("west", "shop").get(ObjectKind::Pod, pod).await?;
+        let statuses = object["status"]["containerStatuses"].as_array().into_iter().flatten();
+        let found: BTreeSet<&str> = statuses
+            .filter(|status| status["ready"] == true)
+            .filter_map(|status| status["name"].as_str())
+            .collect();
         ensure!(found == expected, "{found:?} are");
         Ok(true)
     })

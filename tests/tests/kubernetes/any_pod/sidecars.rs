@@ -5,9 +5,10 @@ use crate::port_forward::get_via_port_forward;
 use crate::upgrade::IMAGE;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use sealane_core::labels::MESH_LABEL;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
-use sealane_tests::clusters::{Environment, export, shop};
+use sealane_tests::clusters::{Environment, ObjectKind, export, shop};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -81,13 +82,11 @@ pub(super) fn guest() -> Value {
 
 /// The response that a pod of `east` gets from a service of `west`. Empty if it is denied.
 pub(super) async fn call_service(environment: &Environment, pod: &str, service: &str) -> Result<String> {
-    let container = format!("--container={pod}");
     let ask = format!("nc -N -w 3 {service}.shop.svc.clusterset.local. 80 </dev/null || true");
-    let args = ["exec", "--namespace=shop", pod, &container, "--", "sh", "-c", &ask];
-    environment.kubectl("east", &args).await
+    environment.namespace("east", "shop").shell(pod, pod, &ask).await
 }
 
-pub(super) async fn the_called_side_knows_who_calls(environment: &Environment) -> Result<()> {
+pub(crate) async fn the_called_side_knows_who_calls(environment: &Environment) -> Result<()> {
     for (pod, identity) in [("client", CLIENT), ("guest", GUEST)] {
         for service in ["echo", "guarded"] {
             until_true(&format!("{service} knows {pod}"), POD_START_TIMEOUT, async || {
@@ -104,7 +103,7 @@ pub(super) async fn the_called_side_knows_who_calls(environment: &Environment) -
 }
 
 /// A pod of `east` without traffic capture calls `guarded` through an explicit local port from its annotation.
-pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environment) -> Result<()> {
+pub(crate) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environment) -> Result<()> {
     let mut pod = shop("east")["items"][2].clone();
     pod["metadata"]["name"] = json!("explicit");
     pod["metadata"]["labels"] = json!({"app": "explicit", LABEL: "enabled"});
@@ -113,9 +112,8 @@ pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environme
     environment.apply("east", &pod.to_string()).await?;
     super::wait_for_pod(environment, "east", "explicit").await?;
     let ask = "nc -N -w 3 127.0.0.1 18080 </dev/null || true";
-    let ask = ["exec", "--namespace=shop", "explicit", "--container=client", "--", "sh", "-c", ask];
     until_true("guarded answers at the pod's own port", POD_START_TIMEOUT, async || {
-        let output = environment.kubectl("east", &ask).await?;
+        let output = environment.namespace("east", "shop").shell("explicit", "client", ask).await?;
         ensure!(output == "here is guarded\n", "it says {output:?}");
         Ok(true)
     })
@@ -123,11 +121,34 @@ pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environme
     let names = "--output=jsonpath={.spec.initContainers[*].name}";
     let names = environment.kubectl("east", &["get", "--namespace=shop", "pod/explicit", names]).await?;
     ensure!(names == "sealane-proxy", "the pod has {names}");
-    Ok(())
+    super::delete_pod(environment, "east", "explicit").await
+}
+
+/// The agent's name has two dots, and needs a search domain. With `ndots: 2`, musl's resolver would not try one.
+pub(crate) async fn a_meshed_pod_with_ndots_2_starts_and_calls(environment: &Environment) -> Result<()> {
+    let mut pod = shop("east")["items"][2].clone();
+    pod["metadata"]["name"] = json!("ndots");
+    pod["metadata"]["labels"] = json!({"app": "ndots", MESH_LABEL: "sidecar"});
+    pod["spec"]["dnsConfig"] = json!({"options": [{"name": "ndots", "value": "2"}]});
+    environment.apply("east", &pod.to_string()).await?;
+    super::wait_for_pod(environment, "east", "ndots").await?;
+    let shell =
+        async |script: &str| environment.namespace("east", "shop").shell("ndots", "client", script).await;
+    let resolver = shell("cat /etc/resolv.conf").await?;
+    ensure!(resolver.contains("ndots:2"), "the pod has {resolver}");
+    until_true("the pod calls through its sidecar", POD_START_TIMEOUT, async || {
+        let response = shell("nc -d -w 5 echo.shop.svc.clusterset.local 80").await?;
+        ensure!(response.starts_with("here is echo-"), "the response is {response:?}");
+        let connections = shell(&format!("curl -sS -m 5 127.0.0.1:{}/connections", ADMIN[0])).await?;
+        ensure!(connections.contains("shop/echo"), "the sidecar has {connections}");
+        Ok(true)
+    })
+    .await?;
+    super::delete_pod(environment, "east", "ndots").await
 }
 
 /// In each sandbox of a pod, the application starts after the sidecar is ready. The sidecar gets ready only with capture rules.
-pub(super) async fn no_sandbox_is_ready_without_capture(environment: &Environment) -> Result<()> {
+pub(crate) async fn no_sandbox_is_ready_without_capture(environment: &Environment) -> Result<()> {
     let mut pod = shop("east")["items"][2].clone();
     pod["metadata"]["name"] = json!("restarted");
     pod["metadata"]["labels"] = json!({"app": "restarted", LABEL: "enabled"});
@@ -135,15 +156,13 @@ pub(super) async fn no_sandbox_is_ready_without_capture(environment: &Environmen
     let script = format!("{ask}; exec sleep 3600");
     pod["spec"]["containers"][0]["args"] = json!(["/bin/sh", "-c", script]);
     environment.apply("east", &pod.to_string()).await?;
-    let kubectl = async |verb: &str, option: &str| {
-        environment.kubectl("east", &[verb, "--namespace=shop", "pod/restarted", option]).await
-    };
+    let east = environment.namespace("east", "shop");
     let running = async || environment.pods("east", "shop", "app=restarted").await?.pop().context("no pod");
     for restarts in ["0", "1"] {
         until_true("the application finds a ready sidecar", POD_START_TIMEOUT, async || {
             let count =
-                kubectl("get", "--output=jsonpath={.status.containerStatuses[0].restartCount}").await?;
-            let log = kubectl("logs", "--container=client").await?;
+                east.field(ObjectKind::Pod, "restarted", "/status/containerStatuses/0/restartCount").await?;
+            let log = east.log("restarted", "client", "").await?;
             ensure!(count == restarts && log.contains(" 200 OK"), "after {count} restarts it logs {log:?}");
             Ok(true)
         })
@@ -159,10 +178,9 @@ pub(super) async fn no_sandbox_is_ready_without_capture(environment: &Environmen
     ensure!(flushed.success(), "nft ended with {flushed}");
     kill(pod.process("sealane-proxy")?)?;
     until_true("the sidecar misses the rules", POD_START_TIMEOUT, async || {
-        let ask = ["exec", "--namespace=shop", "restarted", "--container=client", "--", "sh", "-c", ask];
-        let reason = environment.kubectl("east", &ask).await?;
-        let sidecar = "--output=jsonpath={.status.initContainerStatuses[0]['started','ready']}";
-        let state = kubectl("get", sidecar).await?;
+        let reason = east.shell("restarted", "client", ask).await?;
+        let sidecar = &east.get(ObjectKind::Pod, "restarted").await?["status"]["initContainerStatuses"][0];
+        let state = format!("{} {}", sidecar["started"], sidecar["ready"]);
         ensure!(
             reason.contains("no capture rules") && state == "true false",
             "started, ready: {state}; {reason}"
@@ -170,7 +188,7 @@ pub(super) async fn no_sandbox_is_ready_without_capture(environment: &Environmen
         Ok(true)
     })
     .await?;
-    kubectl("delete", "--wait").await.map(drop)
+    super::delete_pod(environment, "east", "restarted").await
 }
 
 fn kill(process: u32) -> Result<()> {
@@ -179,13 +197,12 @@ fn kill(process: u32) -> Result<()> {
 
 /// The callers of a service of `west`, from its sidecar or from the gateways that terminate TLS for it.
 async fn callers(environment: &Environment, service: &str) -> Result<BTreeSet<String>> {
-    let gateways = "--selector=app.kubernetes.io/component=gateway";
-    let names = "--output=jsonpath={.items[*].metadata.name}";
-    let gateways = ["get", "pods", "--namespace", NAMESPACE, gateways, names];
-    let gateways = environment.kubectl("west", &gateways).await?;
+    let labels = "app.kubernetes.io/component=gateway";
+    let gateways =
+        environment.namespace("west", NAMESPACE).fields(ObjectKind::Pod, labels, "/metadata/name").await?;
     let proxies: Vec<(&str, &str, u16)> = match service {
         "guarded" => vec![("shop", service, ADMIN[0])],
-        _ => gateways.split_whitespace().map(|gateway| (NAMESPACE, gateway, ADMIN[1])).collect(),
+        _ => gateways.iter().map(|gateway| (NAMESPACE, gateway.as_str(), ADMIN[1])).collect(),
     };
     let service = format!("shop/{service}");
     let mut callers = BTreeSet::new();

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use std::net::SocketAddr;
 
-pub(super) async fn deny_token_and_authorizer_apply_to_plaintext_callers(shop: &Shop<'_>) -> Result<()> {
+pub(crate) async fn deny_token_and_authorizer_apply_to_plaintext_callers(shop: &Shop<'_>) -> Result<()> {
     // As an authorizer, `server` admits every request. The Service `absent` does not exist.
     let authorizers = [("/admitted", "server"), ("/failed", "absent")].map(|(path, service)| {
         let authorizer = json!({"service": service, "port": 80, "protocol": "HTTP"});

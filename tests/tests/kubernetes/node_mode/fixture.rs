@@ -2,13 +2,13 @@
 
 use super::load::Connection;
 use crate::clusters::POD_START_TIMEOUT;
-use crate::upgrade::IMAGE;
+use crate::upgrade::{IMAGE, load_application_image};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use sealane_core::labels::MESH_LABEL;
 use sealane_core::net::ports::SIDECAR_INBOUND_PORT;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::clusters::{Environment, PodNetwork};
+use sealane_tests::clusters::{Environment, NamespaceClient, PodNetwork, note};
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::Command;
@@ -22,7 +22,7 @@ const HTTP_PORT: u16 = 8080;
 
 pub(super) async fn eventually(what: &str, condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let waited = until_true(what, POD_START_TIMEOUT, condition).await?;
-    eprintln!("{what}: after {waited:.1?}");
+    note(format!("{what}: after {waited:.1?}"));
     Ok(())
 }
 
@@ -30,10 +30,11 @@ pub(super) fn signal(process: u32, signal: Signal) -> Result<()> {
     Ok(kill_process(Pid::from_raw(process.cast_signed()).context("no PID")?, signal)?)
 }
 
-pub(super) struct Shop<'a>(pub(super) &'a Environment);
+pub(crate) struct Shop<'a>(pub(crate) &'a Environment);
 
 impl<'a> Shop<'a> {
-    pub(super) async fn deploy(environment: &'a Environment) -> Result<Self> {
+    pub(crate) async fn deploy(environment: &'a Environment) -> Result<()> {
+        load_application_image(environment).await?;
         let shop = Shop(environment);
         shop.wait_for_node_proxy().await?;
         let labels = json!({"pod-security.kubernetes.io/enforce": "restricted"});
@@ -80,7 +81,11 @@ impl<'a> Shop<'a> {
             })
             .await?;
         }
-        Ok(shop)
+        Ok(())
+    }
+
+    pub(super) fn api(&self) -> NamespaceClient<'a> {
+        self.0.namespace(CLUSTER, "shop")
     }
 
     async fn apply(&self, items: &[Value]) -> Result<()> {
@@ -97,9 +102,7 @@ impl<'a> Shop<'a> {
 
     pub(super) async fn pod(&self, name: &str) -> Result<sealane_tests::clusters::Pod> {
         let namespace = if name == "sided" { name } else { "shop" };
-        let object =
-            self.0.kubectl(CLUSTER, &["get", "--namespace", namespace, "pod", name, "--output=json"]).await?;
-        self.0.pod(CLUSTER, &serde_json::from_str(&object)?)
+        self.0.namespace(CLUSTER, namespace).pod(name).await
     }
 
     pub(super) async fn network(&self, pod: &str) -> Result<PodNetwork> {
@@ -107,8 +110,8 @@ impl<'a> Shop<'a> {
     }
 
     /// Labels the namespace, and waits until its running pods are enrolled.
-    pub(super) async fn label(&self, mode: &str) -> Result<()> {
-        self.kubectl(&["label", "namespace/shop", &format!("{MESH_LABEL}={mode}")]).await?;
+    pub(crate) async fn label(&self, mode: &str) -> Result<()> {
+        self.kubectl(&["label", "--overwrite", "namespace/shop", &format!("{MESH_LABEL}={mode}")]).await?;
         let wait =
             ["wait", "--for=condition=sealane.dev/NodeProxy", "pod/server", "pod/client", "--timeout=50s"];
         eventually("the pods are enrolled", async || self.kubectl(&wait).await.map(|_| true)).await

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use futures::future::{join_all, try_join_all};
 use sealane_core::labels::MESH_LABEL;
 use sealane_tests::WAIT_TIMEOUT;
-use sealane_tests::clusters::{Environment, PAUSE_IMAGE, Pod};
+use sealane_tests::clusters::{Environment, ObjectKind, PAUSE_IMAGE, Pod};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read};
@@ -24,7 +24,7 @@ const CALLS: usize = 12;
 /// The timeout of a connect to an address that kube-proxy may not know yet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn the_label_changes_nothing_that_kubernetes_promises(
+pub(crate) async fn the_label_changes_nothing_that_kubernetes_promises(
     environment: &Environment,
 ) -> Result<()> {
     let modes = [(UNMESHED, 17_000), ("sidecar", 17_001), ("node", 17_002)];
@@ -47,9 +47,10 @@ pub(super) async fn the_label_changes_nothing_that_kubernetes_promises(
         errors.map(|error| format!("{}: {error:#}", namespace.mode)).collect::<Vec<_>>()
     };
     let differences = join_all(namespaces.iter().map(check)).await.concat();
-    ensure!(differences.is_empty(), "{differences:#?}");
     let delete = ["delete", "pods,accesspolicies", "--all"];
-    try_join_all(namespaces.iter().map(|namespace| namespace.kubectl(&delete))).await.map(drop)
+    try_join_all(namespaces.iter().map(|namespace| namespace.kubectl(&delete))).await?;
+    ensure!(differences.is_empty(), "{differences:#?}");
+    Ok(())
 }
 
 /// The namespace that is named after its value of the mesh label. `client` and `near` share a node, and `far` is on the other.
@@ -106,8 +107,8 @@ impl TestNamespace<'_> {
         self.environment.kubectl(CLUSTER, &[&["--namespace", self.mode], args].concat()).await
     }
 
-    async fn get(&self, object: &str, path: &str) -> Result<String> {
-        self.kubectl(&["get", object, &format!("--output=jsonpath={path}")]).await
+    async fn field(&self, kind: ObjectKind, name: &str, pointer: &str) -> Result<String> {
+        self.environment.namespace(CLUSTER, self.mode).field(kind, name, pointer).await
     }
 
     async fn apply(&self, mut object: Value, name: &str) -> Result<()> {
@@ -125,7 +126,7 @@ impl TestNamespace<'_> {
         spec["ports"] =
             json!(PORTS.map(|(name, port)| json!({"name": name, "port": port, "targetPort": APP_PORT})));
         self.apply(json!({"apiVersion": "v1", "kind": "Service", "spec": spec}), name).await?;
-        let address: IpAddr = self.get(&format!("service/{name}"), "{.spec.clusterIP}").await?.parse()?;
+        let address: IpAddr = self.field(ObjectKind::Service, name, "/spec/clusterIP").await?.parse()?;
         Ok(PORTS.map(|(_, port)| SocketAddr::new(address, port)))
     }
 
@@ -195,9 +196,10 @@ impl TestNamespace<'_> {
     }
 
     async fn host_port_and_node_port_pass_strict_mode(&self) -> Result<()> {
-        let node: IpAddr = self.get("pod/far", "{.status.hostIP}").await?.parse()?;
+        let node: IpAddr = self.field(ObjectKind::Pod, "far", "/status/hostIP").await?.parse()?;
         self.service("exposed", json!({"type": "NodePort", "selector": {"app": "far"}})).await?;
-        let node_port = self.get("service/exposed", "{.spec.ports[0].nodePort}").await?.parse()?;
+        let node_port =
+            self.field(ObjectKind::Service, "exposed", "/spec/ports/0/nodePort").await?.parse()?;
         self.expect(&[self.host_port, node_port].map(|port| SocketAddr::new(node, port)), "/", &["far"]).await
     }
 

@@ -1,12 +1,12 @@
 //! Follows the guides about routes on two clusters in separate networks. `west` exports `cart`, and `east` calls it. `east`
-//! does not have Gateway API's CRDs. Every check runs for callers in each role that it applies to.
+//! does not have Gateway API's CRDs. Every check runs for callers in each role that it applies to. `networks` declares the tests.
 
 #[path = "guides/egress.rs"]
 mod egress;
 #[path = "guides/flagger.rs"]
 mod flagger;
 #[path = "guides/gateway.rs"]
-mod gateway;
+pub(crate) mod gateway;
 #[path = "guides/load.rs"]
 mod load;
 #[path = "guides/moving.rs"]
@@ -14,7 +14,7 @@ mod moving;
 #[path = "guides/page.rs"]
 mod page;
 #[path = "guides/roles.rs"]
-mod roles;
+pub(crate) mod roles;
 #[path = "guides/tutorial.rs"]
 mod tutorial;
 #[path = "guides/workloads.rs"]
@@ -27,11 +27,9 @@ use futures::future::try_join_all;
 use load::{HttpConnection, SteadyLoad};
 use page::GuidePage;
 use sealane_demo::harness::wait::{until, until_true};
-use sealane_tests::clusters::layout::Topology;
-use sealane_tests::clusters::{Environment, Pod, in_clusters};
+use sealane_tests::clusters::{Environment, ObjectKind, Pod};
 use sealane_tests::oci::product::default_name;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 /// The calling pods: with a sidecar, in node mode, and with neither, so that gateways carry its calls.
 const CALLERS: [&str; 3] = ["meshed", "enrolled", "plain"];
@@ -40,28 +38,14 @@ const CANARY: &str = "west/cart-canary";
 const CANARY_HEADER: &str = "x-canary: yes-please\r\n";
 /// Marks the last command of each step of a guide.
 const WAIT: &str = "sealane wait";
-/// One sample of a share has thousands of requests, which take minutes on a busy machine.
-const SHARE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Marks the last command of each of the two parts of `ingress.md`.
+const ROLLOUT: &str = "rollout status";
 
-#[test]
-fn canary_spill_over_and_ingress_work_across_networks() {
-    in_clusters("canary_spill_over_and_ingress_work_across_networks", async |env_dir| {
-        let environment = &start_clusters(env_dir, 2, Topology::Networks).await?;
-        tokio::try_join!(workloads::deploy(environment), workloads::load_nginx_image(environment))?;
-        let routes = async {
-            canary(environment).await.context("canary.md")?;
-            rollout_controllers(environment).await.context("rollouts.md")
-        };
-        let (routes, policy) = tokio::join!(routes, spill_over(environment));
-        routes.and(policy.context("spill-over.md"))?;
-        let mut page = GuidePage::open(environment, "ingress.md")?;
-        gateway::survives_changes(environment, &mut page).await.context("the Gateway of ingress.md")?;
-        other_ingress(environment, page).await.context("nginx of ingress.md")?;
-        roles::check_reaches_an_import_from_a_worker(environment).await?;
-        roles::access_rules_and_rate_limits_hold_between_all_roles(environment).await?;
-        roles::a_worker_calls_a_new_import_without_an_agent(environment).await?;
-        roles::an_export_during_the_outage_is_not_called_in_plaintext(environment).await
-    });
+/// Installs Gateway API's CRDs in `west`, and deploys what the guides assume.
+pub(crate) async fn deploy(environment: &Environment) -> Result<()> {
+    let install_crds = super::install_crds_args()?;
+    environment.kubectl("west", &install_crds.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+    workloads::deploy(environment).await
 }
 
 async fn pod(environment: &Environment, cluster: &str, app: &str) -> Result<Pod> {
@@ -73,8 +57,9 @@ async fn pod(environment: &Environment, cluster: &str, app: &str) -> Result<Pod>
 }
 
 async fn import_address(environment: &Environment, import: &str) -> Result<SocketAddr> {
-    let get = ["get", "-nshop", "serviceimport", import, "-ojsonpath={.spec.ips[0]}"];
-    Ok(SocketAddr::new(environment.kubectl("east", &get).await?.parse()?, 80))
+    let address =
+        environment.namespace("east", "shop").field(ObjectKind::ServiceImport, import, "/spec/ips/0").await?;
+    Ok(SocketAddr::new(address.parse()?, 80))
 }
 
 /// Connects a pod of `east` to an import, once that responds.
@@ -108,7 +93,7 @@ impl CallerLoads {
 }
 
 /// Each caller keeps one connection through all steps. The shares are checked once, right after `sealane wait`.
-async fn canary(environment: &Environment) -> Result<()> {
+pub(crate) async fn canary(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "canary.md")?;
     page.run_through(WAIT).await?;
     let loads = CallerLoads::start(environment, "cart").await?;
@@ -122,7 +107,7 @@ async fn canary(environment: &Environment) -> Result<()> {
 }
 
 /// Applies the routes as Flagger and Argo Rollouts write them. `flagger` runs the real Flagger.
-async fn rollout_controllers(environment: &Environment) -> Result<()> {
+pub(crate) async fn rollout_controllers(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "rollouts.md")?;
     let load = CallerLoads::start(environment, "cart").await?;
     page.run_through(WAIT).await?;
@@ -149,8 +134,12 @@ async fn node_port(
 }
 
 /// Calls nginx through its node port from the other cluster. The route is the last one of `rollouts.md`.
-async fn other_ingress(environment: &Environment, mut page: GuidePage<'_>) -> Result<()> {
-    page.run_through("rollout status").await?;
+pub(crate) async fn other_ingress(environment: &Environment) -> Result<()> {
+    workloads::load_nginx_image(environment).await?;
+    let mut page = GuidePage::open(environment, "ingress.md")?;
+    // `gateway` runs the first part.
+    while page.next_entry().is_some_and(|entry| !entry.text.contains(ROLLOUT)) {}
+    page.run_through(ROLLOUT).await?;
     let outside = pod(environment, "west", "stock").await?.network()?;
     let address = node_port(environment, "east", "ingress", "nginx").await?;
     until_true("the ingress responds", POD_START_TIMEOUT, async || {
@@ -165,11 +154,12 @@ async fn other_ingress(environment: &Environment, mut page: GuidePage<'_>) -> Re
 }
 
 /// Kills three of four local pods. With a threshold of 70 %, the last one keeps 25 / 70 of the requests.
-async fn spill_over(environment: &Environment) -> Result<()> {
+pub(crate) async fn spill_over(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "spill-over.md")?;
     page.run_through(WAIT).await?;
     // An image that does not exist kills the container, and keeps it from restarting.
-    for (image, local_percent) in [(None, 100), (Some("missing".to_owned()), 36), (Some(default_name()), 100)]
+    for (image, ready_pods, local_percent) in
+        [(None, 4, 100), (Some("missing".to_owned()), 1, 36), (Some(default_name()), 4, 100)]
     {
         if let Some(image) = image {
             let set = [
@@ -188,12 +178,30 @@ async fn spill_over(environment: &Environment) -> Result<()> {
         }
         // No proxy carries the calls of an unmeshed pod to endpoints in its own cluster.
         for caller in &CALLERS[..2] {
-            until_true(&format!("the local share of {caller} is right"), SHARE_TIMEOUT, async || {
-                let load = SteadyLoad::start(connect(environment, caller, "stock").await?);
-                load.expect_share("east/stock", local_percent).await.map(|()| true)
-            })
-            .await?;
+            wait_for_stock_endpoints(environment, caller, ready_pods).await?;
+            let load = SteadyLoad::start(connect(environment, caller, "stock").await?);
+            load.expect_share("east/stock", local_percent).await.context(*caller)?;
         }
     }
     page.finish()
+}
+
+/// Waits until a caller's proxy has this many endpoints of `stock` in `east`, a way to `west`, and no ejected candidate.
+async fn wait_for_stock_endpoints(environment: &Environment, caller: &str, local: usize) -> Result<()> {
+    until_true(&format!("{caller} has {local} local endpoints of stock"), POD_START_TIMEOUT, async || {
+        let config = roles::admin_page(environment, caller, "/config").await?;
+        let mut imports = config["outbound"].as_array().into_iter().flatten();
+        let Some(stock) = imports.find(|import| import["service"] == "shop/stock") else {
+            // A worker loads an import at its first call.
+            return connect(environment, caller, "stock").await.map(|_| false);
+        };
+        let candidates = stock["ports"][0]["candidates"].as_array().context("no candidates")?;
+        let count =
+            |cluster: &str| candidates.iter().filter(|candidate| candidate["cluster"] == cluster).count();
+        let are_usable = candidates.iter().all(|candidate| candidate["ejected_for_ms"] == 0);
+        ensure!(count("east") == local && count("west") > 0 && are_usable, "it has {stock}");
+        Ok(true)
+    })
+    .await
+    .map(drop)
 }

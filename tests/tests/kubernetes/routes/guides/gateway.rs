@@ -10,7 +10,7 @@ use sealane_demo::harness::ingress::{HOST, new_certificate};
 use sealane_demo::harness::wait::until_true;
 use sealane_lab::https_client::{HttpVersion, HttpsConnection};
 use sealane_tests::WAIT_TIMEOUT;
-use sealane_tests::clusters::{Environment, PodNetwork};
+use sealane_tests::clusters::{Environment, ObjectKind, PodNetwork};
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,12 +19,10 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-/// Each poll starts kubectl, which takes processor time from the pods.
-const POD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest step starts and stops two pods, one after the other.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 const DEPLOYMENT: &str = "deployment/sealane-ingress-public";
-const BACKEND: &str = "pod/store";
+const BACKEND: &str = "store";
 /// The chart could not create it, because the CRDs were installed later.
 const CLASS: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: sealane}\n\
                      spec: {controllerName: sealane.dev/ingress}\n";
@@ -110,26 +108,27 @@ async fn wait_for_responses(loads: &[HttpsLoad], cluster: &str) -> Result<()> {
 
 /// Returns when the old pods and the backend are gone. A Deployment's status does not count the pods that still drain.
 async fn roll_pods(environment: &Environment) -> Result<()> {
-    let old =
-        environment.kubectl("west", &["get", "pods", "-nshop", "-oname", "-lsealane.dev/ingress"]).await?;
-    ensure!(old.lines().count() >= 2, "the Gateway's pods are {old:?}");
+    let names = async |labels| {
+        environment.namespace("west", "shop").fields(ObjectKind::Pod, labels, "/metadata/name").await
+    };
+    let old = names("sealane.dev/ingress").await?;
+    ensure!(old.len() >= 2, "the Gateway's pods are {old:?}");
     environment.kubectl("west", &["rollout", "restart", "-nshop", DEPLOYMENT]).await?;
     let are_gone = async || {
-        sleep(POD_POLL_INTERVAL).await;
-        let pods = environment.kubectl("west", &["get", "pods", "-nshop", "-oname"]).await?;
-        ensure!(!pods.lines().any(|pod| pod == BACKEND || old.lines().any(|name| name == pod)), "{pods}");
+        let pods = names("").await?;
+        ensure!(!pods.iter().any(|pod| pod == BACKEND || old.contains(pod)), "{pods:?}");
         Ok(true)
     };
     until_true("the old pods are gone", STEP_TIMEOUT, are_gone).await.map(drop)
 }
 
 /// No request fails while the certificate changes, the Gateway's own cluster loses the backend, and its pods roll.
-pub(super) async fn survives_changes(environment: &Environment, page: &mut GuidePage<'_>) -> Result<()> {
+pub(crate) async fn survives_changes(environment: &Environment) -> Result<()> {
     let [(old, old_secret), (new, new_secret)] = [new_certificate()?, new_certificate()?];
     let roots = [old, new];
     environment.apply("west", CLASS).await?;
     environment.apply("west", &old_secret).await?;
-    page.run_through("rollout status").await?;
+    GuidePage::open(environment, "ingress.md")?.run_through(super::ROLLOUT).await?;
     let client = OutsideClient {
         network: super::pod(environment, "east", "plain").await?.network()?,
         address: super::node_port(environment, "west", "shop", "sealane-ingress-public").await?,
@@ -145,7 +144,7 @@ pub(super) async fn survives_changes(environment: &Environment, page: &mut Guide
         wait_for_responses(&loads, "west").await?;
         environment.apply("west", &new_secret).await?;
         client.wait_for_west(&roots[1..]).await.context("with the new certificate")?;
-        environment.kubectl("west", &["delete", "-nshop", BACKEND, "--wait=false"]).await?;
+        environment.kubectl("west", &["delete", "-nshop", "pod", BACKEND, "--wait=false"]).await?;
         wait_for_responses(&loads, "east").await?;
         ensure!(
             persistent.iter().all(|load| load.connections.get() == 1),

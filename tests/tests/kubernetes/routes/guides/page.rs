@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use sealane_lab::repository::console::{self, ConsoleEntry};
 use sealane_tests::binary;
 use sealane_tests::charts::root;
-use sealane_tests::clusters::Environment;
 use sealane_tests::clusters::command::run;
+use sealane_tests::clusters::{Environment, note};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -65,7 +65,10 @@ impl<'a> GuidePage<'a> {
     pub(super) async fn run_through(&mut self, text: &str) -> Result<()> {
         loop {
             let command = self.next_entry().with_context(|| format!("no command has {text:?}"))?.text;
-            eprintln!("$ {command}\n{}", self.run_script(&command, GUIDE_COMMAND_TIMEOUT).await?.trim_end());
+            note(format!(
+                "$ {command}\n{}",
+                self.run_script(&command, GUIDE_COMMAND_TIMEOUT).await?.trim_end()
+            ));
             if command.contains(text) {
                 return Ok(());
             }

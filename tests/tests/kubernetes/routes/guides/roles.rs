@@ -7,7 +7,7 @@ use crate::clusters::POD_START_TIMEOUT;
 use anyhow::{Result, ensure};
 use sealane_core::net::ports::SIDECAR_ADMIN_PORT;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::clusters::{Environment, export};
+use sealane_tests::clusters::{Environment, ObjectKind, export};
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 
@@ -15,7 +15,7 @@ use std::net::Ipv4Addr;
 const CALLED: [&str; 3] = ["cart-primary", "cart-canary", "bare"];
 
 /// Reads a page of the admin endpoint of a caller's proxy.
-async fn admin_page(environment: &Environment, caller: &str, path: &str) -> Result<Value> {
+pub(super) async fn admin_page(environment: &Environment, caller: &str, path: &str) -> Result<Value> {
     let network = pod(environment, "east", caller).await?.network()?;
     let (_, page) = HttpConnection::open(&network, (Ipv4Addr::LOCALHOST, SIDECAR_ADMIN_PORT).into())?
         .request(path, "")?;
@@ -29,7 +29,7 @@ async fn worker_has(environment: &Environment, import: &str) -> Result<bool> {
         .contains(&format!("shop/{import}")))
 }
 
-pub(super) async fn check_reaches_an_import_from_a_worker(environment: &Environment) -> Result<()> {
+pub(crate) async fn check_reaches_an_import_from_a_worker(environment: &Environment) -> Result<()> {
     ensure!(!worker_has(environment, "bare").await?, "the worker holds an import that its pod never called");
     let check = ["check", "shop/bare", "--from=east", "--proxy=shop/enrolled", "--http=/"];
     environment.sealane("east", &check).await?;
@@ -37,7 +37,7 @@ pub(super) async fn check_reaches_an_import_from_a_worker(environment: &Environm
     Ok(())
 }
 
-pub(super) async fn access_rules_and_rate_limits_hold_between_all_roles(
+pub(crate) async fn access_rules_and_rate_limits_hold_between_all_roles(
     environment: &Environment,
 ) -> Result<()> {
     let mut pairs = Vec::new();
@@ -79,11 +79,29 @@ pub(super) async fn access_rules_and_rate_limits_hold_between_all_roles(
     expect("/", 429).await
 }
 
-pub(super) async fn a_worker_calls_a_new_import_without_an_agent(environment: &Environment) -> Result<()> {
-    let kubectl =
-        async |args: &[&str]| environment.kubectl("east", &[&["-nsealane-system"], args].concat()).await;
-    kubectl(&["scale", "statefulset/sealane-agent", "--replicas=0"]).await?;
-    kubectl(&["wait", "--for=delete", "pod/sealane-agent-0", "--timeout=50s"]).await?;
+/// Stops the agent of `east`.
+async fn stop_agent(environment: &Environment) -> Result<()> {
+    scale_agent(environment, "--replicas=0").await?;
+    let system = environment.namespace("east", "sealane-system");
+    let is_gone = async || Ok(system.find(ObjectKind::Pod, "sealane-agent-0").await?.is_none());
+    until_true("the agent is gone", POD_START_TIMEOUT, is_gone).await.map(drop)
+}
+
+async fn scale_agent(environment: &Environment, replicas: &str) -> Result<()> {
+    environment
+        .kubectl("east", &["-nsealane-system", "scale", "statefulset/sealane-agent", replicas])
+        .await
+        .map(drop)
+}
+
+/// The agent runs again at the end, also after a failure.
+pub(crate) async fn a_worker_calls_a_new_import_without_an_agent(environment: &Environment) -> Result<()> {
+    stop_agent(environment).await?;
+    call_late_import(environment).await.and(scale_agent(environment, "--replicas=1").await)?;
+    environment.rolled_out("east", "statefulset/sealane-agent").await
+}
+
+async fn call_late_import(environment: &Environment) -> Result<()> {
     ensure!(!worker_has(environment, "late").await?, "the worker holds an import that its pod never called");
     let network = pod(environment, "east", "enrolled").await?.network()?;
     ensure!(
@@ -93,16 +111,14 @@ pub(super) async fn a_worker_calls_a_new_import_without_an_agent(environment: &E
     Ok(())
 }
 
-/// The agent of `east` is down when this begins.
-pub(super) async fn an_export_during_the_outage_is_not_called_in_plaintext(
+pub(crate) async fn an_export_during_the_outage_is_not_called_in_plaintext(
     environment: &Environment,
 ) -> Result<()> {
+    stop_agent(environment).await?;
     for object in [service("missed", "stock"), export("missed")] {
         environment.apply("west", &object.to_string()).await?;
     }
-    environment
-        .kubectl("east", &["-nsealane-system", "scale", "statefulset/sealane-agent", "--replicas=1"])
-        .await?;
+    scale_agent(environment, "--replicas=1").await?;
     let first_call = async |caller: &str| {
         connect(environment, caller, "missed").await?;
         let connections = admin_page(environment, caller, "/connections").await?.to_string();

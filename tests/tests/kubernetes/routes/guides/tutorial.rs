@@ -24,7 +24,7 @@ fn the_tutorial_prints_what_it_shows() {
         let plans = plan(2, Topology::Networks, &[]).map_err(anyhow::Error::msg)?;
         let image = Product::of_this_build().await?.image().await?;
         let environment = Environment::up(env_dir, &plans).await?;
-        environment.load(image.path()).await?;
+        environment.load(&image).await?;
         follow(open_page(&environment)?).await
     });
 }

@@ -49,7 +49,13 @@ pub(super) async fn deploy(environment: &Environment) -> Result<()> {
     }
     west.extend(["bare", "late"].into_iter().flat_map(|name| [service(name, "stock"), export(name)]));
     let mut east = vec![caller("meshed", "sidecar"), caller("enrolled", "node"), caller("plain", "disabled")];
-    east.extend((0..4).map(|at| server("east", "stock", &format!("stock-{at}"), "disabled")));
+    east.extend((0..4).map(|at| {
+        // Without the probe, a restarted pod would be an endpoint before it listens.
+        let mut stock = server("east", "stock", &format!("stock-{at}"), "disabled");
+        stock["spec"]["containers"][0]["readinessProbe"] =
+            json!({"tcpSocket": {"port": 8080}, "periodSeconds": 2, "timeoutSeconds": 5});
+        stock
+    }));
     for (items, cluster, mode) in [(&mut west, "west", "sidecar"), (&mut east, "east", "disabled")] {
         // The sample application does not finish its requests when it is stopped.
         let mut store = server(cluster, "store", "store", mode);
@@ -106,7 +112,11 @@ pub(super) async fn deploy_in(
         environment.wait_for_webhook(cluster, "shop", mode).await?;
     }
     environment.apply(cluster, &list(items)).await?;
-    retry("the pods are ready", &["wait", "-nshop", "--for=condition=Ready", "pods", "--all"]).await
+    retry(
+        "the pods are ready",
+        &["wait", "-nshop", "--for=condition=Ready", "pods", "--selector", MESH_LABEL],
+    )
+    .await
 }
 
 pub(super) async fn load_nginx_image(environment: &Environment) -> Result<()> {

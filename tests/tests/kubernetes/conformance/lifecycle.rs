@@ -1,6 +1,5 @@
 //! Specs for the lifecycle and type of imports: rows R1, R2 and R10 to R14 of the MCS API conformance suite.
 
-use super::cluster::ObjectKind;
 use super::fixture::{SpecFixture, absent, condition_is, pods};
 use super::names::name;
 use super::objects::{self, HELLO};
@@ -9,6 +8,7 @@ use super::wait::{
     CONVERGE_TIMEOUT, STABILITY_PERIOD, consistently, consistently_during, eventually, in_a_row,
 };
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
 use serde_json::{Value, json};
 
 /// The number of requests to a name that must not be reachable.
@@ -23,7 +23,7 @@ fn is_of_type(kind: &'static str) -> impl Fn(&Value) -> Result<()> {
 
 /// R1: a ServiceImport exists while, and only while, at least one cluster exports the Service.
 pub(crate) async fn r1_import_exists_while_a_cluster_exports(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.west().create(&objects::service()).await?;
     stage.export_both().await?;
     stage
@@ -46,7 +46,7 @@ pub(crate) async fn r1_import_exists_while_a_cluster_exports(stage: &SpecFixture
 
 /// R2: the export of a Service with a cluster IP is valid, and creates a ClusterSetIP import in every cluster.
 pub(crate) async fn r2_cluster_ip_is_imported_everywhere(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.export().await?;
     condition_is(stage.east(), "Valid", "True", "Valid").await?;
     stage.imported("is of the type ClusterSetIP", is_of_type("ClusterSetIP")).await?;
@@ -56,7 +56,7 @@ pub(crate) async fn r2_cluster_ip_is_imported_everywhere(stage: &SpecFixture) ->
 
 /// R10: the export of a headless Service creates a Headless import in every cluster.
 pub(crate) async fn r10_headless_is_imported_everywhere(stage: &SpecFixture) -> Result<()> {
-    stage.deploy(&[objects::deployment(1), objects::headless()]).await?;
+    stage.create(&[objects::deployment(1), objects::headless()]).await?;
     stage.export().await?;
     condition_is(stage.east(), "Valid", "True", "Valid").await?;
     stage.imported("is of the type Headless", is_of_type("Headless")).await?;
@@ -66,7 +66,7 @@ pub(crate) async fn r10_headless_is_imported_everywhere(stage: &SpecFixture) -> 
 
 /// R11: an import of the type Headless never has an address.
 pub(crate) async fn r11_headless_has_no_address(stage: &SpecFixture) -> Result<()> {
-    stage.deploy(&[objects::deployment(1), objects::headless()]).await?;
+    stage.create(&[objects::deployment(1), objects::headless()]).await?;
     stage.export().await?;
     stage.imported("is of the type Headless", is_of_type("Headless")).await?;
     consistently("no address", STABILITY_PERIOD, async || {
@@ -88,7 +88,7 @@ pub(crate) async fn r12_external_name_is_not_valid(stage: &SpecFixture) -> Resul
     // Control: a valid export from the same namespace is imported in the same period.
     let mut other = objects::service();
     other["metadata"]["name"] = json!("other");
-    stage.deploy(&[service, other, objects::export_of("other")]).await?;
+    stage.create(&[service, other, objects::export_of("other")]).await?;
     stage.export().await?;
     condition_is(stage.east(), "Valid", "False", "InvalidServiceType").await?;
     consistently("no import", STABILITY_PERIOD, async || {
@@ -110,7 +110,7 @@ pub(crate) async fn r12_external_name_is_not_valid(stage: &SpecFixture) -> Resul
 /// R13: if the newer export's Service is headless and the older one's is not, both exports report a conflict, and the import
 /// always has the older one's type.
 pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.west().create(&objects::headless()).await?;
     let is_typed = async || {
         for cluster in &stage.clusters {

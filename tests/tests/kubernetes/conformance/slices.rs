@@ -1,10 +1,11 @@
 //! Specs for the EndpointSlices of an import: row O3 of the MCS API conformance suite.
 
-use super::cluster::{ObjectKind, SpecCluster};
+use super::cluster::SpecCluster;
 use super::fixture::{SpecFixture, addresses, pods};
 use super::objects::HELLO;
 use super::wait::{CONVERGE_TIMEOUT, SLICE_TIMEOUT, eventually};
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -50,7 +51,7 @@ pub(crate) async fn sliced(
 /// O3: while the Service is exported, every cluster has slices for each IP family, labelled with their source cluster. On
 /// separate networks, the endpoints are the importing cluster's own gateways.
 pub(crate) async fn o3_slices_are_labelled(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     let pod = pods(stage.east(), 1).await?.remove(0);
     stage.export().await?;
     let service = stage.east().get(ObjectKind::Service, HELLO).await?;

@@ -1,13 +1,14 @@
 //! Specs for DNS names: rows O4 to O9 of the MCS API conformance suite. The clusterset zone is queried at both the cluster's
 //! DNS server and Sealane's own.
 
-use super::cluster::{ObjectKind, SpecCluster};
+use super::cluster::SpecCluster;
 use super::fixture::{SpecFixture, addresses, imported, pods};
 use super::objects::{self, HELLO, PORT, REQUEST};
 use super::slices::sliced;
 use super::traffic::request;
 use super::wait::{SLICE_TIMEOUT, consistently_during, eventually, in_a_row};
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
 use sealane_tests::third_party::nslookup::{self, SrvRecord};
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -1,14 +1,15 @@
 //! Extra tests for routing that depends on the client's node.
 
 use super::beyond::responding_pods;
-use super::cluster::{ObjectKind, SpecCluster};
-use super::environment::SpecSkipped;
+use super::cluster::SpecCluster;
 use super::fixture::{SpecFixture, imported, pods};
 use super::names::name;
 use super::objects::{self, HELLO, PORT, REQUEST};
 use super::traffic::{answers_in, connect};
 use super::wait::{SLICE_TIMEOUT, eventually, in_a_row};
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
+use sealane_tests::clusters::scenario::ScenarioSkipped;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -94,7 +95,9 @@ pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &SpecFixture)
 pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &SpecFixture) -> Result<()> {
     let (east, nodes) = (stage.east(), stage.east().nodes());
     let [here, there] = &nodes[..] else {
-        return Err(SpecSkipped::because("the first cluster needs two nodes: `clusters up --worker east`"));
+        return Err(ScenarioSkipped::because(
+            "the first cluster needs two nodes: `clusters up --worker east`",
+        ));
     };
     let none = json!({"sessionAffinity": "None", "sessionAffinityConfig": null});
     stage.deploy(&[objects::service_with(none)]).await?;

@@ -2,61 +2,17 @@
 
 use super::objects::REQUEST;
 use super::wait::{SLICE_TIMEOUT, eventually};
-use anyhow::{Context, Result, bail, ensure};
-use http::{Method, Request};
-use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Client, Config, Error};
+use anyhow::{Context, Result, ensure};
+use http::Method;
 use sealane_tests::charts::NAMESPACE;
-use sealane_tests::clusters::Environment;
 use sealane_tests::clusters::layout::{Plan, Topology};
-use serde_json::{Value, json};
+use sealane_tests::clusters::{Environment, ObjectKind};
+use serde_json::Value;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// The timeout for one command in a pod.
-const EXEC_TIMEOUT: Duration = Duration::from_secs(4);
-/// The timeout for one request to the API server.
-const API_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A Kubernetes object kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ObjectKind {
-    Deployment,
-    EndpointSlice,
-    Pod,
-    Service,
-    ServiceExport,
-    ServiceImport,
-    StatefulSet,
-}
-
-impl ObjectKind {
-    fn of(object: &Value) -> Result<Self> {
-        Ok(match object["kind"].as_str() {
-            Some("Deployment") => ObjectKind::Deployment,
-            Some("EndpointSlice") => ObjectKind::EndpointSlice,
-            Some("Pod") => ObjectKind::Pod,
-            Some("Service") => ObjectKind::Service,
-            Some("ServiceExport") => ObjectKind::ServiceExport,
-            Some("ServiceImport") => ObjectKind::ServiceImport,
-            Some("StatefulSet") => ObjectKind::StatefulSet,
-            other => bail!("no specification uses objects of the kind {other:?}"),
-        })
-    }
-
-    fn path(self, namespace: &str) -> String {
-        let (group, plural) = match self {
-            ObjectKind::Deployment => ("apis/apps/v1", "deployments"),
-            ObjectKind::EndpointSlice => ("apis/discovery.k8s.io/v1", "endpointslices"),
-            ObjectKind::Pod => ("api/v1", "pods"),
-            ObjectKind::Service => ("api/v1", "services"),
-            ObjectKind::ServiceExport => ("apis/multicluster.x-k8s.io/v1beta1", "serviceexports"),
-            ObjectKind::ServiceImport => ("apis/multicluster.x-k8s.io/v1beta1", "serviceimports"),
-            ObjectKind::StatefulSet => ("apis/apps/v1", "statefulsets"),
-        };
-        format!("/{group}/namespaces/{namespace}/{plural}")
-    }
-}
+/// The timeout for one command in a pod, on a busy machine.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A cluster in which a conformance spec runs.
 #[derive(Clone)]
@@ -65,21 +21,18 @@ pub(crate) struct SpecCluster {
     pub(crate) name: String,
     plan: Plan,
     pub(crate) namespace: String,
-    client: Client,
     environment: Environment,
 }
 
 impl SpecCluster {
-    /// Connects to a cluster's API server. Call this from a thread in the network namespace between the clusters.
-    pub(crate) async fn of(environment: &Environment, plan: &Plan) -> Result<Self> {
-        let file = Kubeconfig::read_from(environment.kubeconfig())?;
-        let options = KubeConfigOptions { context: Some(plan.name.clone()), ..KubeConfigOptions::default() };
-        let mut config = Config::from_custom_kubeconfig(file, &options).await?;
-        // Bypass the machine's HTTP proxy, which cannot reach the test clusters' networks.
-        config.proxy_url = None;
-        let client = Client::try_from(config)?;
+    pub(crate) async fn in_new_namespace(
+        environment: &Environment,
+        plan: &Plan,
+        namespace: &str,
+    ) -> Result<Self> {
+        environment.create_namespace(&plan.name, namespace).await?;
         let (plan, environment) = (plan.clone(), environment.clone());
-        Ok(SpecCluster { name: plan.name.clone(), plan, namespace: String::new(), client, environment })
+        Ok(SpecCluster { name: plan.name.clone(), plan, namespace: namespace.to_owned(), environment })
     }
 
     /// Whether the cluster has both IP families.
@@ -97,17 +50,20 @@ impl SpecCluster {
         self.plan.nodes().map(|node| node.name()).collect()
     }
 
-    /// Returns the same cluster, scoped to a separate namespace.
-    pub(crate) async fn in_namespace(&self, namespace: &str) -> Result<Self> {
-        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
-        self.api_request(Method::POST, "/api/v1/namespaces", Some(&object))
-            .await?
-            .context("it was not made")?;
-        Ok(SpecCluster { namespace: namespace.to_owned(), ..self.clone() })
+    /// Starts deleting the spec's exports and pods. In temporary clusters the namespace stays, because deleting it lists every kind several times.
+    pub(crate) async fn clean_up(&self) -> Result<()> {
+        if std::env::var_os(super::EXISTING_CLUSTERS_ENV_VAR).is_some() {
+            return self.delete_namespace().await;
+        }
+        for kind in
+            [ObjectKind::ServiceExport, ObjectKind::Deployment, ObjectKind::StatefulSet, ObjectKind::Pod]
+        {
+            self.api_request(Method::DELETE, &kind.path(&self.namespace), None).await?;
+        }
+        Ok(())
     }
 
-    /// Starts deleting the namespace, without waiting.
-    pub(crate) async fn delete_namespace(&self) -> Result<()> {
+    async fn delete_namespace(&self) -> Result<()> {
         self.api_request(Method::DELETE, &format!("/api/v1/namespaces/{}", self.namespace), None)
             .await
             .map(drop)
@@ -123,7 +79,7 @@ impl SpecCluster {
 
     /// Creates a Kubernetes object.
     pub(crate) async fn create(&self, object: &Value) -> Result<()> {
-        let path = ObjectKind::of(object)?.path(&self.namespace);
+        let path = serde_json::from_value::<ObjectKind>(object["kind"].clone())?.path(&self.namespace);
         self.api_request(Method::POST, &path, Some(object)).await?.context("there is nowhere to make it")?;
         Ok(())
     }
@@ -148,13 +104,7 @@ impl SpecCluster {
 
     /// Lists the objects of a kind that match these labels.
     pub(crate) async fn list(&self, kind: ObjectKind, labels: &str) -> Result<Vec<Value>> {
-        let labels = labels.replace('=', "%3D").replace(',', "%2C").replace('/', "%2F");
-        let path = format!("{}?labelSelector={labels}", kind.path(&self.namespace));
-        let mut list = self.api_request(Method::GET, &path, None).await?.context("no list")?;
-        match list["items"].take() {
-            Value::Array(items) => Ok(items),
-            other => bail!("no list of {kind:?}: {other}"),
-        }
+        self.environment.namespace(&self.name, &self.namespace).list(kind, labels).await
     }
 
     /// Waits until a pod is running.
@@ -175,16 +125,12 @@ impl SpecCluster {
     }
 
     async fn api_request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Option<Value>> {
-        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let description = format!("{method} {path} in {}", self.name);
-        let body = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
-        let request = Request::builder().method(method).uri(path).header("Content-Type", kind).body(body)?;
-        let answer = tokio::time::timeout(API_TIMEOUT, self.client.request::<Value>(request)).await;
-        match answer.with_context(|| format!("{description}: no answer"))? {
-            Ok(object) => Ok(Some(object)),
-            Err(Error::Api(status)) if status.code == 404 => Ok(None),
-            Err(error) => Err(error).context(description),
-        }
+        let response = self.environment.api(&self.name)?.request(method, path, body).await;
+        Ok(response
+            .with_context(|| format!("in {}", self.name))?
+            .as_deref()
+            .map(serde_json::from_str)
+            .transpose()?)
     }
 
     /// Runs a script in the client pod and returns its output, whatever its exit status.

@@ -1,9 +1,10 @@
 //! The fixture of a conformance spec: a namespace and a client pod in each cluster, and a Service in the first cluster.
 
-use super::cluster::{ObjectKind, SpecCluster};
+use super::cluster::SpecCluster;
 use super::objects::{self, HELLO, REQUEST};
 use super::wait::{CONVERGE_TIMEOUT, SLICE_TIMEOUT, eventually};
 use anyhow::{Context, Result, bail, ensure};
+use sealane_tests::clusters::ObjectKind;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -14,20 +15,22 @@ pub(crate) struct SpecFixture {
 }
 
 impl SpecFixture {
-    /// Creates an empty namespace in all clusters.
-    pub(crate) async fn open(clusters: &[SpecCluster], namespace: &str) -> Result<Self> {
-        let mut opened = Vec::new();
-        for cluster in clusters {
-            opened.push(cluster.in_namespace(namespace).await?);
+    /// Creates objects in the first cluster, for a spec that needs no client pods.
+    pub(crate) async fn create(&self, objects: &[Value]) -> Result<()> {
+        for object in objects {
+            self.east().create(object).await?;
         }
-        Ok(SpecFixture { clusters: opened })
+        Ok(())
+    }
+
+    /// Like [`Self::hello`], without client pods.
+    pub(crate) async fn hello_without_clients(&self) -> Result<()> {
+        self.create(&[objects::deployment(1), objects::service()]).await
     }
 
     /// Creates objects in the first cluster, and starts a client pod in each cluster.
     pub(crate) async fn deploy(&self, objects: &[Value]) -> Result<()> {
-        for object in objects {
-            self.east().create(object).await?;
-        }
+        self.create(objects).await?;
         for cluster in &self.clusters {
             cluster.create(&objects::request()).await?;
         }

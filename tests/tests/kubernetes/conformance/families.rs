@@ -1,10 +1,10 @@
 //! Extra tests for clusters with different IP families.
 
-use super::cluster::ObjectKind;
-use super::environment::SpecSkipped;
 use super::fixture::{SpecFixture, imported};
 use super::objects::{self, HELLO};
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
+use sealane_tests::clusters::scenario::ScenarioSkipped;
 use serde_json::{Value, json};
 
 /// The `Ready` condition of an import.
@@ -17,7 +17,7 @@ fn ready(import: &Value) -> Result<&Value> {
 /// oldest export's families, and its own addresses.
 pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &SpecFixture) -> Result<()> {
     if !stage.east().is_dual_stack() {
-        return Err(SpecSkipped::because("the first cluster needs both IP families"));
+        return Err(ScenarioSkipped::because("the first cluster needs both IP families"));
     }
     stage.hello().await?;
     let single = json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]});
@@ -53,7 +53,7 @@ pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &SpecFixture) -> R
 pub(crate) async fn x11_a_family_that_is_not_supported(stage: &SpecFixture) -> Result<()> {
     if !stage.east().is_dual_stack() || stage.west().is_dual_stack() {
         let needed = "the first cluster needs both IP families, and the second one IPv4 alone";
-        return Err(SpecSkipped::because(needed));
+        return Err(ScenarioSkipped::because(needed));
     }
     let single = json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv6"]});
     stage.deploy(&[objects::deployment(1), objects::service_with(single)]).await?;

@@ -1,6 +1,6 @@
 //! Extra tests (rows X) for behaviour that the official suite does not cover.
 
-use super::cluster::{ObjectKind, SpecCluster};
+use super::cluster::SpecCluster;
 use super::fixture::{SpecFixture, absent, condition_is, imported, pod, pods};
 use super::names::name;
 use super::objects::{self, HELLO, PORT, REQUEST};
@@ -10,6 +10,7 @@ use super::wait::{
     in_a_row,
 };
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

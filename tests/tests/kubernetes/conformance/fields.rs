@@ -1,9 +1,9 @@
 //! Specs for the fields that an import takes from the Service: rows R3 to R9, O1 and O2 of the MCS API conformance suite.
 
-use super::cluster::ObjectKind;
 use super::fixture::{SpecFixture, imported};
 use super::objects::{self, AFFINITY_S, HELLO};
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ fn has(field: &'static str, value: Value) -> impl Fn(&Value) -> Result<()> {
 
 /// R3: the import has the Service's session affinity and its timeout.
 pub(crate) async fn r3_session_affinity_matches(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.export().await?;
     stage.imported("has its affinity", has("sessionAffinity", json!("ClientIP"))).await?;
     let config = json!({"clientIP": {"timeoutSeconds": AFFINITY_S}});
@@ -27,7 +27,7 @@ pub(crate) async fn r3_session_affinity_matches(stage: &SpecFixture) -> Result<(
 /// R4: the import has the Service's internal traffic policy.
 pub(crate) async fn r4_internal_traffic_policy_matches(stage: &SpecFixture) -> Result<()> {
     let service = objects::service_with(json!({"internalTrafficPolicy": "Local"}));
-    stage.deploy(&[objects::deployment(1), service]).await?;
+    stage.create(&[objects::deployment(1), service]).await?;
     stage.export().await?;
     stage.imported("has its policy", has("internalTrafficPolicy", json!("Local"))).await
 }
@@ -35,14 +35,14 @@ pub(crate) async fn r4_internal_traffic_policy_matches(stage: &SpecFixture) -> R
 /// R5: the import has the Service's traffic distribution.
 pub(crate) async fn r5_traffic_distribution_matches(stage: &SpecFixture) -> Result<()> {
     let service = objects::service_with(json!({"trafficDistribution": "PreferClose"}));
-    stage.deploy(&[objects::deployment(1), service]).await?;
+    stage.create(&[objects::deployment(1), service]).await?;
     stage.export().await?;
     stage.imported("has its distribution", has("trafficDistribution", json!("PreferClose"))).await
 }
 
 /// R6: the import has one address for each of its IP families, in the same order.
 pub(crate) async fn r6_one_address_for_each_family(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.export().await?;
     for cluster in &stage.clusters {
         let import = imported(cluster, "has one address a family", one_a_family).await?;
@@ -111,14 +111,14 @@ fn ports(service: &Value) -> Vec<Value> {
 
 /// R7: the import has the Service's ports, with their names, protocols and application protocols.
 pub(crate) async fn r7_ports_match(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.export().await?;
     stage.imported("has its ports", has_ports(&ports(&objects::service()))).await
 }
 
 /// R8: the import has the union of two Services' ports, and both exports report a conflict.
 pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     let more = json!({"name": "stcp", "protocol": "SCTP", "port": 142});
     let tcp = ports(&objects::service()).remove(0);
     stage.west().create(&objects::service_with(json!({"ports": [tcp, more]}))).await?;
@@ -131,7 +131,7 @@ pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &SpecFixt
 
 /// R9: for conflicting ports the oldest export wins, and both exports report a conflict.
 pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     // The second cluster's ports conflict with the first's: one reuses a name with a different number, and one reuses a
     // number with a different name.
     let others = json!([
@@ -176,7 +176,7 @@ pub(crate) async fn o1_only_exported_labels_are_imported(stage: &SpecFixture) ->
     let mut service = objects::service();
     service["metadata"]["labels"] = json!({"of-service": "yes"});
     service["metadata"]["annotations"] = json!({"of-service": "yes"});
-    stage.deploy(&[objects::deployment(1), service]).await?;
+    stage.create(&[objects::deployment(1), service]).await?;
     let export = exporting(&json!({"of-export": "yes"}), &json!({"exported": "yes"}));
     stage.east().create(&export).await?;
     stage.imported("is labelled", labelled("exported", "yes", &["of-export", "of-service"])).await
@@ -184,7 +184,7 @@ pub(crate) async fn o1_only_exported_labels_are_imported(stage: &SpecFixture) ->
 
 /// O2: for conflicting labels the oldest export's set wins as a whole, and both exports report a conflict.
 pub(crate) async fn o2_of_conflicting_labels_the_oldest_win(stage: &SpecFixture) -> Result<()> {
-    stage.hello().await?;
+    stage.hello_without_clients().await?;
     stage.west().create(&objects::service()).await?;
     let first = exporting(&json!({}), &json!({"exported": "first"}));
     let second = exporting(&json!({}), &json!({"exported": "second", "more": "yes"}));

@@ -1,11 +1,12 @@
 //! Specs for which pods receive the traffic: rows O10 to O13 of the MCS API conformance suite.
 
-use super::cluster::{ObjectKind, SpecCluster};
+use super::cluster::SpecCluster;
 use super::fixture::{SpecFixture, pod, pods_of_both};
 use super::names::name;
 use super::objects::{self, HELLO, PORT};
 use super::wait::in_a_row;
 use anyhow::{Context, Result, ensure};
+use sealane_tests::clusters::ObjectKind;
 use serde_json::json;
 
 /// The number of consecutive responses required from the expected pod.
