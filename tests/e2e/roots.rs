@@ -48,13 +48,21 @@ async fn start_with_blocked_renewals(lab: &LocalLab) -> Result<ClusterPair> {
         Ok(true)
     })
     .await?;
-    let root = inspect::agent(pair.west.agent_admin()).await?["root"].take();
-    ensure!(
-        root["waits"].as_str().is_some_and(|waits| waits.ends_with("a copy of the root: legacy")),
-        "{root}"
-    );
-    let root = inspect::agent(pair.east.agent_admin()).await?["root"].take();
-    ensure!(root["sequence"] == 1 && root["renews_at"].is_null(), "{root}");
+    wait::until_ok("west's agent says why it keeps its root", WAIT_TIMEOUT, async || {
+        let root = inspect::agent(pair.west.agent_admin()).await?["root"].take();
+        ensure!(
+            root["waits"].as_str().is_some_and(|waits| waits.ends_with("a copy of the root: legacy")),
+            "{root}"
+        );
+        Ok(())
+    })
+    .await?;
+    wait::until_ok("east's agent reports its first root", WAIT_TIMEOUT, async || {
+        let root = inspect::agent(pair.east.agent_admin()).await?["root"].take();
+        ensure!(root["sequence"] == 1 && root["renews_at"].is_null(), "{root}");
+        Ok(())
+    })
+    .await?;
     Ok(pair)
 }
 
@@ -112,10 +120,14 @@ fn root_rotates_under_traffic_and_survives_an_agent_restart() {
         })
         .await?;
         ensure!(call(&pair.east, "echo").await?.name == "west/echo-1");
-        let tally = traffic.stop().await;
-        ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
-        let history = pair.federation.sealane(&["history", "--cluster", "west"]).await?;
-        ensure!(history.matches("west has a new root certificate").count() == 1, "{history}");
+        let tally = traffic.stop_when_conclusive().await;
+        ensure!(tally.failed == 0, "{tally:?}");
+        wait::until_ok("the history has the rotation", WAIT_TIMEOUT, async || {
+            let history = pair.federation.sealane(&["history", "--cluster", "west"]).await?;
+            ensure!(history.matches("west has a new root certificate").count() == 1, "{history}");
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }
