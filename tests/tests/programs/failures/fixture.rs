@@ -142,7 +142,13 @@ impl FailureFixture {
         std::fs::write(&self.full, "")?;
         for at in 0..CHANGES {
             let token = self.lab.path().join(format!("unused-{at}.token")).to_string_lossy().into_owned();
-            self.federation.sealane(&["token", "create", "--cluster", "unused", "--out", &token]).await?;
+            if let Err(error) =
+                self.federation.sealane(&["token", "create", "--cluster", "unused", "--out", &token]).await
+            {
+                // On a busy machine, the write can reach that server. Its refusal shows that the disk is full.
+                let is_full = format!("{error:#}").contains("the disk of the federation server is full");
+                return if is_full { Ok(()) } else { Err(error) };
+            }
         }
         Ok(())
     }
