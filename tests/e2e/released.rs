@@ -3,10 +3,11 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
-use sealane_lab::faults::shim::in_lab_with;
+use sealane_lab::faults::shim::{dynamic_binary, in_lab_with};
+use sealane_lab::fixtures::users;
 use sealane_lab::interfaces::{self, Interfaces};
 use sealane_lab::released::{self, ReleaseFixture};
-use sealane_lab::{WAIT_TIMEOUT, binary, call, in_lab, repository};
+use sealane_lab::{WAIT_TIMEOUT, call, in_lab, repository};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -69,7 +70,7 @@ async fn check_release(released: &ReleaseFixture, library: &Path) -> Result<()> 
     let clock = [("LD_PRELOAD", library), ("SEALANE_CLOCK_SHIFT", released.clock_offset()?.to_string())];
     let clock = clock.map(|(name, value)| (name.to_owned(), value));
     let block = released::block().await?;
-    let lab = LocalLab::at(block, binary::path()?, &std::env::temp_dir(), "info", &clock)?;
+    let lab = LocalLab::at(block, dynamic_binary()?, &std::env::temp_dir(), "info", &clock)?;
     released.copy_into(&lab)?;
     let opened = every_part(released, &lab).await;
     if opened.is_err() {
@@ -106,6 +107,7 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
         contains_recorded_answers(&imports, &all_written()?.collect(), &corrected, &[])
     })
     .await?;
+    [&east, &west].into_iter().try_for_each(check_no_state_file_was_discarded)?;
     let mut federation = LocalFederation::stopped(lab, 1);
     federation.start(0).await?;
     let as_then = async |federation: &LocalFederation, ignored: &[&str]| {
@@ -124,11 +126,24 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     as_then(&federation, &[]).await?;
     answered(&east).await?;
     a_token_still_admits(lab).await?;
+    if released.folder.join(released::OPERATOR_DIR).exists() {
+        users::expect(lab, &format!("--credentials=LAB/{} clusters", released::OPERATOR_DIR), 0, "west")
+            .await?;
+    }
     if let Some(backup) = released.backup() {
         restore(lab, &mut federation, &backup).await?;
         as_then(&federation, &NOT_IN_BACKUPS).await.context("after a restore of its backup")?;
         answered(&east).await?;
     }
+    Ok(())
+}
+
+/// An agent starts without a file that it cannot read, such as its journal, and logs the file's path with the error.
+fn check_no_state_file_was_discarded(site: &LabCluster) -> Result<()> {
+    let log = site.agent.as_ref().context("no agent runs")?.log_text();
+    let state = site.state().display().to_string();
+    let errors = Vec::from_iter(log.lines().filter(|line| line.contains(&state) && line.contains("error")));
+    ensure!(errors.is_empty(), "{errors:#?}");
     Ok(())
 }
 

@@ -84,3 +84,20 @@ spec: {type: ClusterIP, ports: [{name: http, protocol: TCP, port: 80}]}
 apiVersion: multicluster.x-k8s.io/v1beta1
 kind: ServiceExport
 metadata: {name: vault, namespace: bank}
+---
+# With a deny and a token, the proxies save version 3 of their configuration. The key is the generator point of P-256.
+apiVersion: sealane.dev/v1alpha1
+kind: AccessPolicy
+metadata: {name: callers, namespace: shop}
+spec:
+  rules:
+    - deny: {clusters: [late]}
+    - clusters: [east, west, idle]
+    - http:
+        ports: [8080]
+        token:
+          issuer: login
+          audiences: [echo]
+          jwks: >-
+            {"keys": [{"kty": "EC", "use": "sig", "alg": "ES256", "crv": "P-256", "kid": "nobody",
+            "x": "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY", "y": "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}

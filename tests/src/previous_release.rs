@@ -19,6 +19,9 @@ const FIRST_COMMIT: &str = "0647be0a30983fd1eb7da3088e26aef6baa5c528";
 /// The commit of the second release.
 const SECOND_COMMIT: &str = "82db2d9e0fc17e60d38318c24912d717abd1f1c1";
 
+/// The commit of the third release.
+const THIRD_COMMIT: &str = "97fed365cb97188d4c105f3dca7b1d4faa9c04b1";
+
 /// Which released version a test needs. CI builds only the latest, so a test of another belongs in a module `older_releases`,
 /// which the nightly tier runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub enum ReleaseChoice {
     First,
     /// The second release. It has no routes, no access rules for HTTP, and no list of administrators.
     Second,
+    /// The third release. It has no ingress, no egress policies, no operators, and no deny, token or authorizer rules.
+    Third,
     /// The latest earlier release, whose commit is named in the file `tests/former-commit`.
     Latest,
 }
@@ -107,6 +112,7 @@ pub fn commit(release: ReleaseChoice) -> Result<String> {
     match release {
         ReleaseChoice::First => Ok(FIRST_COMMIT.to_owned()),
         ReleaseChoice::Second => Ok(SECOND_COMMIT.to_owned()),
+        ReleaseChoice::Third => Ok(THIRD_COMMIT.to_owned()),
         ReleaseChoice::Latest => latest_commit(),
     }
 }

@@ -3,6 +3,8 @@
 //! `tests/released/COMMIT` holds each component's directory as that version left it, `written` with the time in seconds, and
 //! `answers.json` with the version's CLI output. The certificates expire, so tests set the clock back.
 
+mod issuer;
+
 use crate::WAIT_TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use sealane_client::admin;
@@ -31,12 +33,12 @@ const CORRECTIONS_FILE: &str = "corrected.json";
 const BACKUP_FILE: &str = "federation.backup";
 /// The output of `sealane history`, for versions that have the command.
 const HISTORY_FILE: &str = "history.json";
+/// The credentials of an operator, for versions that have this role.
+pub const OPERATOR_DIR: &str = "operator";
 /// Files that the fixture omits: used tokens, locks, output that agents regenerate, and the log's spare segment.
 const EXCLUDED_FILES: [&str; 4] = ["join.token", "lock", "out", "spare.tmp"];
 /// Write-ahead log files in a fixture are truncated after their last non-zero byte, rounded up to a multiple of this size.
 const PAGE: usize = 4096;
-/// Additional manifests of the cluster `west`.
-const WEST: &str = include_str!("../../released/west.yaml");
 /// A dummy public key: the generator point of P-256.
 pub(crate) const JWKS: &str = r#"{"keys": [{"kty": "EC", "use": "sig", "alg": "ES256", "crv": "P-256", "kid": "nobody",
     "x": "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY", "y": "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}"#;
@@ -178,7 +180,7 @@ pub fn west() -> LabClusterSpec {
     let split_args = |text: &str| text.split(' ').map(str::to_owned).collect();
     LabClusterSpec {
         grants: split_args("--exports shop"),
-        agent: split_args("--region r1 --zone r1-c"),
+        agent: split_args("--region r1 --zone r1-c --jwks-allowed-ranges 127.0.0.0/8"),
         ..LabClusterSpec::new("west", 3)
     }
 }
@@ -260,7 +262,7 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     let mut east = LabCluster::enrol(&federation, lab, east()).await?;
     let mut west = LabCluster::enrol(&federation, lab, west()).await?;
     east.start_pod(client(lab)).await?;
-    west.apply("more", WEST)?;
+    west.apply("more", &std::fs::read_to_string(self::folder().join("west.yaml"))?)?;
     west.serve("shop", "echo", 80)?;
     west.start_pod(echo(lab)).await?;
     west.export("shop", "echo")?;
@@ -282,6 +284,8 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
         Ok(crate::call(&east, "echo").await?.name == "west/echo-1")
     })
     .await?;
+    issuer::serve_keys_once(lab, &west).await?;
+    add_operator_and_observed_call(lab, &federation).await?;
     idle.kill_all();
     wait::until_true("idle fell silent, and both exports of shop/cart are known", WAIT_TIMEOUT, async || {
         let idle = federation.sealane(&["clusters", "idle"]).await?;
@@ -291,14 +295,9 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     .await?;
     let mut answers = run_queries(&federation).await?;
     answers.extend(agent_output(&east)?.into_iter().chain(agent_output(&west)?));
-    let mut parts = vec!["admin", "server-1", "east", "west", "late.token"];
-    // The first release has neither `sealane backup` nor `sealane history`.
-    if federation.sealane(&["backup", "--help"]).await.is_ok() {
-        federation.sealane(&["backup", &lab.path().join(BACKUP_FILE).to_string_lossy()]).await?;
-        let entries = serde_json::to_string_pretty(&history(&federation).await?)?;
-        std::fs::write(lab.path().join(HISTORY_FILE), entries + "\n")?;
-        parts.extend([BACKUP_FILE, HISTORY_FILE]);
-    }
+    federation.sealane(&["backup", &lab.path().join(BACKUP_FILE).to_string_lossy()]).await?;
+    let entries = serde_json::to_string_pretty(&history(&federation).await?)?;
+    std::fs::write(lab.path().join(HISTORY_FILE), entries + "\n")?;
     stop(&mut federation, [&mut east, &mut west]).await?;
     for used in [east.root(), west.root()] {
         std::fs::remove_dir_all(used.join("tokens"))?;
@@ -306,11 +305,23 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     if folder.exists() {
         std::fs::remove_dir_all(folder)?;
     }
-    for part in parts {
+    for part in ["admin", OPERATOR_DIR, "server-1", "east", "west", "late.token", BACKUP_FILE, HISTORY_FILE] {
         copy(&lab.path().join(part), &folder.join(part), 0o755, 0o644)?;
     }
     std::fs::write(folder.join(ANSWERS_FILE), serde_json::to_string_pretty(&answers)? + "\n")?;
     Ok(std::fs::write(folder.join(TIMESTAMP_FILE), format!("{}\n", now()?))?)
+}
+
+/// Makes the server store an operator, and waits until west's agent has recorded the call from east.
+async fn add_operator_and_observed_call(lab: &LocalLab, federation: &LocalFederation) -> Result<()> {
+    let credentials = lab.path().join(OPERATOR_DIR);
+    federation.sealane(&["operator", "create", "on-call", "--out", &credentials.to_string_lossy()]).await?;
+    let is_observed = async || {
+        let suggested = federation.sealane(&["access", "suggest", "shop", "--cluster=west"]).await?;
+        ensure!(suggested.contains("client"), "{suggested}");
+        Ok(true)
+    };
+    wait::until_true("west has observed the call", 2 * WAIT_TIMEOUT, is_observed).await.map(drop)
 }
 
 /// Declares a cluster through the admin API, as an Admission object does. That needs version 5 of the raft command format

@@ -6,8 +6,8 @@ use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::terraform::runner::{TerraformRunner, TerraformWorkspace};
 use serde_json::Value;
 
-/// The releases to upgrade from: the latest, and the first that has Terraform modules.
-const RELEASES: [ReleaseChoice; 2] = [ReleaseChoice::Latest, ReleaseChoice::Second];
+/// The releases to upgrade from: all that have Terraform modules.
+const RELEASES: [ReleaseChoice; 3] = [ReleaseChoice::Latest, ReleaseChoice::Third, ReleaseChoice::Second];
 
 /// The resources that a plan would delete or replace.
 fn planned_deletions(workspace: &TerraformWorkspace, example: &str) -> Result<Vec<String>> {

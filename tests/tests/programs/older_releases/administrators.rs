@@ -55,7 +55,7 @@ fn released_certificates_keep_working_and_are_revoked_after_the_version_is_raise
 
 /// The CLI of 0.3 works in a federation with operators, and a server of 0.3 gives an operator no access.
 async fn check_operator(lab: &LocalLab, mut federation: LocalFederation) -> Result<()> {
-    let release = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::Latest)).await??;
+    let release = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::Third)).await??;
     let released = &lab.with_binary(&release.binary);
     expect(lab, "--credentials=LAB/zoe operator create olga --out=LAB/olga", 0, "wrote ").await?;
     expect(released, "--credentials=LAB/zoe admin list", 0, "zoe").await?;
