@@ -1,10 +1,13 @@
 # shellcheck shell=bash
 # Part of ./test: builds test binaries, assigns their tests to the groups of tests/tiers, and runs them.
-# shellcheck disable=SC2154 # ./test and steps.sh set scope, words, known_groups and scratch
+# shellcheck disable=SC2154 # the other parts set words, ci_groups and scratch
 
 mkdir "$scratch/groups"
 : >"$scratch/binaries"
-: >"$scratch/ran" # a line GROUP|BINARY for each binary that run_group ran
+: >"$scratch/assigned"   # the lines of `binaries` whose tests have their groups
+: >"$scratch/used-rules" # the patterns of tests/tiers that have matched a test
+: >"$scratch/ran"        # a line GROUP.BINARY for each binary that run_group ran
+group_runner=run_listed
 
 # Every build selects the tests of the manual. They depend on the whole product, so each dependency gets the same features in
 # every build, and is compiled once.
@@ -23,6 +26,12 @@ find_tests() {
 
 # build PACKAGES...: builds and lints all programs and tests of these packages.
 build() { cargo build --locked "$@" --bins --tests --keep-going && find_tests --locked "$@" --tests; }
+
+# build_early_tests: builds the programs and the Kubernetes tests, which mostly wait. The other tests are built while they run.
+build_early_tests() {
+  local selection=("${cargo_options[@]}" -p sealane-tests --test kubernetes)
+  cargo build "${selection[@]}" -p sealane -p sealane-proxy --bins --keep-going && find_tests "${selection[@]}"
+}
 
 # targets_with WORD: the test targets that have a function or a module whose name contains WORD, as arguments of Cargo.
 targets_with() {
@@ -82,75 +91,80 @@ has_tests() {
   [[ -n "$names" ]] && [[ " ${*:2} " =~ \ --(include-)?ignored\  || "$names" != "$(list_tests "$@" --ignored)" ]]
 }
 
-# assign_groups: applies tests/tiers. Writes the tests of each group and binary to the file groups/GROUP.NAME.
+# assign_groups: applies tests/tiers to the new binaries. Writes the tests of each group and binary to the file groups/GROUP.BINARY.
 assign_groups() {
-  local groups=() patterns=() used=() group pattern prefix binary names name rule status=0
+  local groups=() patterns=() used=() group pattern prefix binary folder names name rule status=0
   while read -r group pattern _; do
     [[ -n "$group" && "$group" != '#'* ]] || continue
-    if [[ ! "$group" =~ ^($known_groups)$ ]]; then
+    if [[ " ${ci_groups[*]} benchmark " != *" $group "* && "$group" != nightly-?* ]]; then
       echo "tests/tiers: no tier runs the group $group"
       status=1
     fi
     groups+=("$group")
     patterns+=("$pattern")
   done <tests/tiers
-  while IFS='|' read -r prefix binary _; do
+  while IFS='|' read -r prefix binary folder; do
+    if grep -qF "|$binary|" "$scratch/assigned"; then continue; fi
     names="$(list_tests "$binary")" || return
     for name in $names; do
       for rule in "${!patterns[@]}"; do
         # shellcheck disable=SC2053 # it is a pattern
         [[ "$prefix::$name" == ${patterns[rule]} ]] || continue
-        used[rule]=1
-        echo "$name" >>"$scratch/groups/${groups[rule]}.$prefix"
+        used[rule]="${patterns[rule]}"
+        echo "$name" >>"$scratch/groups/${groups[rule]}.${binary##*/}"
         [[ "${groups[rule]}" == benchmark ]] || continue 2
       done
       echo "tests/tiers: no rule matches $prefix::$name"
       status=1
     done
+    echo "$prefix|$binary|$folder" >>"$scratch/assigned"
   done <"$scratch/binaries"
-  # Only a build of all packages has a test for every rule.
-  [[ "$scope" == workspace ]] || return "$status"
-  for rule in "${!patterns[@]}"; do
-    if [[ -z "${used[rule]:-}" ]]; then
-      echo "tests/tiers: ${patterns[rule]} matches no test: the test was renamed, or an earlier rule matches it first"
-      status=1
-    fi
-  done
+  printf '%s\n' "${used[@]}" >>"$scratch/used-rules"
   return "$status"
 }
 
-# reset_groups: forgets the binaries and their groups, before a larger build. run_group will not repeat what it has run until now.
-reset_groups() {
-  cp "$scratch/ran" "$scratch/ran-early"
-  rm -f "$scratch"/groups/*
-  : >"$scratch/binaries"
+# assign_all_groups: like assign_groups, after a build of all packages. Then every rule must have a test.
+assign_all_groups() {
+  assign_groups && ! awk '/^[a-z]/ { print $2 }' tests/tiers | grep -vxFf "$scratch/used-rules" |
+    sed 's/.*/tests\/tiers: & matches no test: the test was renamed, or an earlier rule matches it first/'
 }
 
 # run_binary NAME BINARY FOLDER ARGUMENT...: runs a test binary as Cargo does, and keeps its output for the summary.
 run_binary() (
   cd "$3" || return
   echo "     Running $1 ($2)"
-  # Stable libtest reports durations only with RUSTC_BOOTSTRAP. The conformance tests report their own.
-  command=(env RUSTC_BOOTSTRAP=1 "$2" -Zunstable-options --report-time)
-  if [[ "$1" == conformance ]]; then command=("$2"); fi
-  "${command[@]}" "${@:4}" </dev/null | tee "$(mktemp "$scratch/logs/XXXXXX")" | sed -uE 's/ <[0-9.]+s>$//'
+  # Stable libtest reports durations only with RUSTC_BOOTSTRAP.
+  RUSTC_BOOTSTRAP=1 "$scratch/subreaper" "$2" -Zunstable-options --report-time "${@:4}" </dev/null 2>&1 |
+    tee "$(mktemp "$scratch/logs/XXXXXX")"
 )
+
+# run_listed GROUP TARGET BINARY FOLDER: runs the tests whose names it reads.
+run_listed() {
+  local names
+  mapfile -t names
+  run_binary "${@:2}" --exact "${names[@]}"
+}
 
 # run_group GROUP: runs the tests of a group. A binary that fails does not stop the others.
 run_group() {
-  local prefix binary folder names status=0
+  local prefix binary folder list status=0
   while IFS='|' read -r prefix binary folder; do
-    [[ -f "$scratch/groups/$1.$prefix" ]] || continue
-    if grep -qsxF "$1|$binary" "$scratch/ran-early"; then
-      echo "     $prefix ran during the build; its result is above"
-      continue
-    fi
-    echo "$1|$binary" >>"$scratch/ran"
-    mapfile -t names <"$scratch/groups/$1.$prefix"
-    # The conformance tests take only one name, so they always run together.
-    if [[ "$1" == conformance ]]; then names=(); else names=(--exact "${names[@]}"); fi
-    run_binary "$prefix" "$binary" "$folder" "${names[@]}" || status=1
-  done <"$scratch/binaries"
+    list="$1.${binary##*/}"
+    [[ -f "$scratch/groups/$list" ]] || continue
+    "$group_runner" "$1" "$prefix" "$binary" "$folder" <"$scratch/groups/$list" || status=1
+    echo "$list" >>"$scratch/ran"
+  done <"$scratch/assigned"
+  return "$status"
+}
+
+# check_all_ran GROUP...: fails if one of these groups was not scheduled, or has a binary that was built after the group ran.
+check_all_ran() {
+  local group list status=0
+  for group in "$@"; do
+    for list in "$scratch/groups/$group".*; do
+      [[ ! -f "$list" ]] || grep -qxF "${list##*/}" "$scratch/ran" || { echo "${list##*/} did not run" && status=1; }
+    done
+  done
   return "$status"
 }
 

@@ -1,14 +1,14 @@
 # shellcheck shell=bash
 # Part of ./test: runs steps, also in the background, and prints the summary of a run.
 
-started=$SECONDS
-tier_times=()
 scratch="$(realpath "$(mktemp -d)")"
 mkdir "$scratch/logs"
 export SEALANE_SKIPPED="$scratch/skipped" # tests that have to skip append a line here
 failures="$scratch/failures"              # and so do steps that fail
 : >"$SEALANE_SKIPPED"
 : >"$failures"
+: >"$scratch/times"   # of each step: its start, clock time, processor time and name
+: >"$scratch/resumed" # the tests that --resume skipped
 : >"$scratch/logs/empty"
 behind=() # the process groups of what runs in the background
 
@@ -32,10 +32,12 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# slowest_tests: the ten slowest tests, from the output of libtest and of the conformance tests.
+# slowest_tests: the ten slowest tests. A scenario reports its own duration, because libtest's includes the wait for its turn.
 slowest_tests() {
-  sed -nE -e 's/^test ([^ ]+) .*<([0-9.]+)s>$/\2 \1/p' -e 's/^(passed|FAILED) +([0-9.]+) s  ([^ ]+)$/\2 conformance::\3/p' \
-    "$scratch"/logs/* | LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%7.1f s  %s\n", $1, $2 }'
+  {
+    sed -nE 's/.*scenario ([^ ]+): [a-z]+ in ([0-9.]+) s.*/\2 \1/p' "$scratch"/logs/*
+    sed -nE 's/^test ([^ ]+) .*<([0-9.]+)s>$/\2 \1/p' "$scratch"/logs/*
+  } | awk '!seen[$2]++' | LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%7.1f s  %s\n", $1, $2 }'
 }
 
 # failed_tests: the name of each test that failed. The first five also get the first lines of their panic or error, so that the
@@ -63,10 +65,14 @@ finish() {
   echo
   slowest="$(slowest_tests)"
   if [[ -n "$slowest" ]]; then printf 'slowest tests:\n%s\n' "$slowest"; fi
+  record_time 0 total >"$scratch/total"
+  echo "  start    clock  processor"
+  sort -sn "$scratch/times" | cat - "$scratch/total"
+  if [[ -s "$scratch/resumed" ]]; then echo "RESUMED  $(wc -l <"$scratch/resumed") tests had passed before, and did not run"; fi
   sed 's/^/SKIPPED  /' "$SEALANE_SKIPPED"
   failed_tests
   sed 's/^/FAILED   /' "$failures"
-  printf '%s\n' "${tier_times[@]}" "total $((SECONDS - started)) s"
+  echo "total $SECONDS s"
   if [[ -s "$failures" ]]; then exit 1; fi
   if [[ ! -s "$SEALANE_SKIPPED" ]]; then
     echo "all passed"
@@ -82,13 +88,29 @@ finish() {
 # skip REASON: reports a check that cannot run on this machine.
 skip() { echo "$1" >>"$SEALANE_SKIPPED"; }
 
+# record_time START NAME: prints a row of the summary, with the processor time of this shell and of all that it has waited for.
+record_time() {
+  local stat
+  read -r stat </proc/self/stat
+  read -ra stat <<<"${stat##*) }"
+  printf '%5d s  %5d s    %5d s  %s\n' "$1" $((SECONDS - $1)) $(((stat[11] + stat[12] + stat[13] + stat[14]) / $(getconf CLK_TCK))) "$2"
+}
+
+# timed NAME COMMAND...: runs it in a subshell, whose processor time is then that of the command alone.
+timed() (
+  begun=$SECONDS
+  "${@:2}" && status=0 || status=$?
+  record_time "$begun" "$1" >>"$scratch/times"
+  exit "$status"
+)
+
 # step NAME COMMAND...: runs it, says how long it took, remembers whether it failed.
 step() {
   local name="$1" begun=$SECONDS
   shift
   echo
   echo "==== $name: $*"
-  if "$@"; then
+  if timed "$name" "$@"; then
     echo "==== $name: ok, $((SECONDS - begun)) s"
   else
     echo "==== $name: FAILED after $((SECONDS - begun)) s"
@@ -114,22 +136,11 @@ join() {
   behind=()
 }
 
+# wait_for PID: waits for one job of `meanwhile`. Unlike `wait`, it also works in another job.
+wait_for() { tail --pid="$1" --sleep-interval=0.2 --follow /dev/null; }
+
 # low_priority COMMAND...: for use with `meanwhile`.
 low_priority() {
-  renice -n 10 -p "$BASHPID" >/dev/null || true
+  renice -n 19 -p "$BASHPID" >/dev/null || true
   "$@"
-}
-
-# record_time LABEL: adds the time since the previous record to the summary. The first record of a run includes the build.
-recorded=$started
-record_time() {
-  tier_times+=("$1 $((SECONDS - recorded)) s")
-  recorded=$SECONDS
-}
-
-# tier NAME: runs a tier and records its time.
-tier() {
-  export SEALANE_TIER="$1"
-  "$1_tier"
-  record_time "$1 tier"
 }
