@@ -204,10 +204,7 @@ impl ChannelDialer {
 
     /// Connects to one address. The error includes the address.
     async fn attempt(&self, target: &ChannelTarget) -> io::Result<ExpiringTlsStream> {
-        let dialled = tokio::time::timeout(self.connect_timeout, self.dial_one(target)).await;
-        let dialled =
-            dialled.unwrap_or_else(|_| Err(self.egress.timeout_error(&target.address, self.connect_timeout)));
-        dialled.map_err(|error| {
+        self.dial_one(target).await.map_err(|error| {
             tracing::debug!(address = %target.address, %error, "cannot connect");
             io::Error::new(error.kind(), format!("{} ({})", target.address, describe_io_error(&error)))
         })
@@ -217,7 +214,10 @@ impl ChannelDialer {
         let (tls, name, idle_timeout) =
             (self.tls.clone(), target.name.clone(), self.keepalive + self.keepalive_timeout);
         let handshake = move |route| Self::handshake(tls.clone(), name.clone(), idle_timeout, route);
-        crate::happy_eyeballs::connect(&self.egress, &target.address, self.mark, handshake).await
+        self.egress.resolve_next_hop(&target.address).await?;
+        let connect = crate::happy_eyeballs::connect(&self.egress, &target.address, self.mark, handshake);
+        let dialled = tokio::time::timeout(self.connect_timeout, connect).await;
+        dialled.unwrap_or_else(|_| Err(self.egress.timeout_error(&target.address, self.connect_timeout)))
     }
 
     async fn handshake(
