@@ -11,6 +11,7 @@ root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 work="$(mktemp -d)"
 trap 'end_forwards; rm -rf "$work"' EXIT
 # What the reader writes in the place of the pages' examples, as commands of sed.
+# shellcheck disable=SC2016 # the command expands it
 names=(-e 's|--values …|--reuse-values|' -e 's|pod/cart-0|deployment/cart|' -e 's|~/.kube/config|"$KUBECONFIG"|')
 
 # An answer that is an error, or empty, is a failure.
