@@ -18,6 +18,7 @@ mod haproxy;
 mod hop;
 mod identities;
 pub(crate) mod ingress;
+pub(crate) mod instructions;
 pub(crate) mod link;
 mod load;
 mod loopback;

@@ -2,7 +2,6 @@
 //!
 //! The agents are simulated in this process, and speak the real protocol. Endpoints keep changing through all phases.
 
-mod affinity;
 mod agent;
 mod exporter;
 mod importer;

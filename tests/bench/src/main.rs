@@ -3,6 +3,7 @@
 //! Each prints ratios, then the underlying figures and the machine, as a table or JSON. Benchmarks assert nothing. The
 //! methods are in docs/contributing/benchmark-methods.md.
 
+mod affinity;
 mod agents;
 mod datapath;
 mod failover;
@@ -69,6 +70,8 @@ enum BenchCommand {
     /// Measure requests and throughput through a sidecar, a gateway and a second sidecar, compared with Envoy and HAProxy in
     /// the same positions.
     Datapath(datapath::DatapathArgs),
+    /// Count the instructions per request in a sidecar, a gateway and a second sidecar. This needs valgrind.
+    Instructions(datapath::instructions::InstructionsArgs),
     /// Measure a Gateway's requests, TLS handshakes, large route tables and route changes, compared with HAProxy, nginx and
     /// Envoy.
     Ingress(datapath::ingress::IngressArgs),
@@ -120,6 +123,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Datapath(args) => datapath::run(args).await,
         BenchCommand::Node(args) => datapath::node::run(args).await,
         BenchCommand::Outliers(args) => outliers::run(args).await,
+        BenchCommand::Instructions(args) => datapath::instructions::run(args).await,
         BenchCommand::Ingress(args) => datapath::ingress::run(args).await,
         BenchCommand::Egress(args) => datapath::egress::run(args).await,
         BenchCommand::Link(args) => datapath::link::run(args).await,

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 /// The number of HTTP/2 connections that the clients share.
 pub(super) const CONNECTIONS: usize = 4;
 /// The message of every request and response.
-const PAYLOAD: &[u8] = &[b'x'; 1024];
+pub(super) const PAYLOAD: &[u8] = &[b'x'; 1024];
 
 /// A gRPC echo server on its own thread. Dropping it stops the server.
 #[derive(Debug)]

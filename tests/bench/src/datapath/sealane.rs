@@ -207,12 +207,17 @@ impl SealaneChain {
 
     /// The three proxies: client sidecar, server-side gateway and server sidecar.
     pub(crate) fn hops(&self) -> Result<HopProcesses> {
+        self.proxies().map(HopProcesses::new)
+    }
+
+    /// The process IDs of [`Self::hops`].
+    pub(crate) fn proxies(&self) -> Result<[u32; 3]> {
         let running =
             |process: &Option<ChildProcess>| process.as_ref().map(ChildProcess::id).context("a proxy ended");
-        Ok(HopProcesses::new([
+        Ok([
             running(&self.east.pod("client")?.sidecar)?,
             running(&self.west.gateway)?,
             running(&self.west.pod("echo-1")?.sidecar)?,
-        ]))
+        ])
     }
 }

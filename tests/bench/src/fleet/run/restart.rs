@@ -1,9 +1,10 @@
 //! The phase in which all servers restart, and one cluster dies with them.
 
 use super::{FleetRun, PHASE_TIMEOUT, SERVERS};
+use crate::affinity;
 use crate::agents::cost;
+use crate::fleet::RestartVariant;
 use crate::fleet::agent::AgentVersion;
-use crate::fleet::{RestartVariant, affinity};
 use crate::usage;
 use anyhow::Result;
 use futures::future::{join_all, try_join_all};

@@ -6,14 +6,14 @@ use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// The set that has only the first CPU of `cpus`.
-pub(super) fn first_cpu(cpus: &CpuSet) -> Result<CpuSet> {
+pub(crate) fn first_cpu(cpus: &CpuSet) -> Result<CpuSet> {
     let mut first = CpuSet::new();
     first.set((0..CpuSet::MAX_CPU).find(|cpu| cpus.is_set(*cpu)).context("the CPU set is empty")?);
     Ok(first)
 }
 
 /// Restricts all threads of a process to these CPUs. New threads inherit that.
-pub(super) fn set(process: u32, cpus: &CpuSet) -> Result<()> {
+pub(crate) fn set(process: u32, cpus: &CpuSet) -> Result<()> {
     let path = format!("/proc/{process}/task");
     // The second pass finds the threads that started during the first.
     for _ in 0..2 {

@@ -1,0 +1,203 @@
+//! Counts the instructions that each proxy of a chain executes for one request.
+//!
+//! Invariant: the count depends on the program, and not on the speed of the machine. The work of a proxy depends on what has arrived
+//! when it wakes up. So one request is in flight at a time, and all processes share one CPU, on which a wakeup preempts nobody.
+
+mod auxv;
+mod callgrind;
+mod results;
+
+use super::backend::{BenchBackend, response_buffer};
+use super::grpc::{self, GrpcBackend};
+use super::load::{self, RESPONSE_TIMEOUT};
+use super::sealane::{self, ChainOptions, SealaneChain};
+use super::{binary, namespace, proxy_binary};
+use crate::affinity;
+use crate::report::BenchReport;
+use anyhow::{Context, Result, ensure};
+use callgrind::Callgrind;
+use clap::ValueEnum;
+use results::{LoadCounts, RoundCounts};
+use sealane_demo::harness::LocalLab;
+use sealane_lab::grpc::EchoClient;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct InstructionsArgs {
+    /// The `sealane-proxy` program to measure [default: the one beside `sealane`]. The server and the agents are not measured, so
+    /// `sealane` can be a debug build.
+    #[arg(long, value_name = "FILE")]
+    proxy: Option<PathBuf>,
+    /// Another `sealane-proxy` program to compare with.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Run only these loads.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    only: Vec<CountedLoad>,
+    /// The number of requests in a round.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    requests: u32,
+    /// The number of rounds, after one for warm-up.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+}
+
+/// The request that a load repeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum CountedLoad {
+    /// An HTTP/1.1 request on an open connection, between meshed pods.
+    Http1,
+    /// A unary gRPC call on an open connection, between meshed pods.
+    Grpc,
+    /// A request on an open connection, as opaque TCP.
+    Tcp,
+    /// A new opaque TCP connection with one request.
+    Connects,
+}
+
+impl CountedLoad {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Http1 => "HTTP/1.1 request",
+            Self::Grpc => "gRPC call",
+            Self::Tcp => "opaque TCP request",
+            Self::Connects => "new TCP connection",
+        }
+    }
+
+    /// The service whose requests the sidecars must parse and count. `None` for opaque TCP.
+    fn meshed_service(self) -> Option<&'static str> {
+        match self {
+            Self::Http1 => Some("shop/echo"),
+            Self::Grpc => Some("shop/grpc"),
+            Self::Tcp | Self::Connects => None,
+        }
+    }
+}
+
+pub(crate) async fn run(args: InstructionsArgs) -> Result<BenchReport> {
+    let sealane = binary()?;
+    let proxy = proxy_binary(args.proxy.as_deref(), &sealane)?;
+    let baseline = args.baseline.as_deref().map(std::path::absolute).transpose()?;
+    baseline.iter().chain([&proxy]).try_for_each(|program| check_is_proxy(program))?;
+    let valgrind = output(Command::new("valgrind").arg("--version")).context("install valgrind")?;
+    if !namespace::inside() {
+        // vgdb wakes a proxy with ptrace. Proxies are not dumpable, so that needs root in their user namespace.
+        let Err(why) = namespace::enter();
+        return Err(why.context("counting instructions needs a user namespace"));
+    }
+    auxv::disable_prctl()?;
+    serialize_scheduling()?;
+    let mut counts = Vec::new();
+    for &load in
+        CountedLoad::value_variants().iter().filter(|load| args.only.is_empty() || args.only.contains(load))
+    {
+        let rounds = measure(&args, &sealane, &proxy, load).await.context(load.name())?;
+        let baseline = match &baseline {
+            Some(program) => measure(&args, &sealane, program, load).await.context("the baseline")?,
+            None => Vec::new(),
+        };
+        counts.push(LoadCounts { name: load.name(), rounds, baseline });
+    }
+    let mut report = results::report(&counts, args.requests);
+    report.notes.push(format!(
+        "User-space instructions of {}, counted by {}: the median of {} rounds of {} requests, with its range.",
+        proxy.display(),
+        valgrind.trim(),
+        args.rounds,
+        args.requests
+    ));
+    Ok(report)
+}
+
+/// Refuses `sealane`, whose subcommand `proxy` has another allocator.
+fn check_is_proxy(program: &Path) -> Result<()> {
+    let version = output(Command::new(program).arg("--version"))?;
+    ensure!(version.starts_with("sealane-proxy "), "{} is not sealane-proxy", program.display());
+    Ok(())
+}
+
+/// Moves this process and its future children to one CPU, with the policy `SCHED_BATCH`.
+fn serialize_scheduling() -> Result<()> {
+    let own = std::process::id();
+    affinity::set(own, &affinity::first_cpu(&rustix::thread::sched_getaffinity(None)?)?)?;
+    output(Command::new("chrt").args(["--all-tasks", "--batch", "--pid", "0", &own.to_string()])).map(drop)
+}
+
+fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs a load through a new chain, so that it finds no heap or connection of another load.
+async fn measure(
+    args: &InstructionsArgs,
+    sealane: &Path,
+    proxy: &Path,
+    load: CountedLoad,
+) -> Result<Vec<RoundCounts>> {
+    eprintln!("{}: {}", load.name(), proxy.display());
+    let callgrind = Callgrind::wrap(proxy)?;
+    let lab = LocalLab::new(sealane.to_owned(), &std::env::temp_dir(), "info")?;
+    let program = callgrind.program();
+    let options = ChainOptions::through_gateway(Some(&program), load.meshed_service().is_some(), 1);
+    let chain = SealaneChain::start(&lab, &options).await?;
+    let _backend = BenchBackend::start(sealane::backend(&lab))?;
+    let entry = chain.wait_until_reachable().await?;
+    let counter = RoundCounter { args, callgrind: &callgrind, proxies: chain.proxies()? };
+    let rounds = match load {
+        CountedLoad::Http1 | CountedLoad::Tcp => {
+            let (mut stream, mut response) = (load::open(entry).await?, response_buffer());
+            counter.count(async || load::round_trip(&mut stream, &mut response).await).await?
+        }
+        CountedLoad::Grpc => {
+            let _backend = GrpcBackend::start(sealane::grpc_backend(&lab))?;
+            let mut client = EchoClient::connect(chain.export_grpc(&lab).await?).await?;
+            counter.count(async || client.unary(grpc::PAYLOAD).await.map(drop)).await?
+        }
+        CountedLoad::Connects => counter.count(async || request_and_close(entry).await).await?,
+    };
+    if let Some(service) = load.meshed_service() {
+        chain.check_requests_counted(service, u64::from(args.requests) * u64::from(args.rounds)).await?;
+    }
+    Ok(rounds)
+}
+
+/// Waits for the backend's close too, so that the teardown does not overlap with the next connection.
+async fn request_and_close(entry: SocketAddr) -> Result<()> {
+    let (mut stream, mut response) = (load::open(entry).await?, response_buffer());
+    load::round_trip(&mut stream, &mut response).await?;
+    stream.shutdown().await?;
+    ensure!(stream.read(&mut response).await? == 0, "bytes followed the response");
+    Ok(())
+}
+
+/// Counts the instructions of a chain's proxies in each round of a load.
+struct RoundCounter<'a> {
+    args: &'a InstructionsArgs,
+    callgrind: &'a Callgrind,
+    proxies: [u32; 3],
+}
+
+impl RoundCounter<'_> {
+    async fn count(&self, mut request: impl AsyncFnMut() -> Result<()>) -> Result<Vec<RoundCounts>> {
+        let mut rounds = Vec::new();
+        for _ in 0..=self.args.rounds {
+            for _ in 0..self.args.requests {
+                tokio::time::timeout(RESPONSE_TIMEOUT, request()).await.context("no response in time")??;
+            }
+            let [out, gateway, inbound] = self.proxies.map(|proxy| self.callgrind.take_count(proxy));
+            rounds.push(tokio::try_join!(out, gateway, inbound)?.into());
+        }
+        // The first round is the warm-up.
+        Ok(rounds.split_off(1))
+    }
+}
