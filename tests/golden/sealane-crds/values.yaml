@@ -3616,7 +3616,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-775dbafe13
+  name: sealane-crds-1aec90fc43
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
