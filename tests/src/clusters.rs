@@ -412,3 +412,10 @@ fn path() -> Result<OsString> {
     folders.extend(std::env::split_paths(&machine));
     std::env::join_paths(folders).context("PATH can not be joined")
 }
+
+/// The `resources` of a container on the path of requests that must not fail. Without a CPU request, a pod has less than 1 % of the
+/// CPU weight of Sealane's pods, and waits for seconds on a busy machine.
+#[must_use]
+pub fn cpu_request() -> serde_json::Value {
+    serde_json::json!({"requests": {"cpu": "50m"}})
+}

@@ -94,6 +94,7 @@ fn pod() -> Value {
         "containers": [{
             "name": "coredns",
             "image": COREDNS_IMAGE,
+            "resources": super::cpu_request(),
             "imagePullPolicy": "IfNotPresent",
             "args": ["-conf", "/etc/coredns/Corefile"],
             "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")],

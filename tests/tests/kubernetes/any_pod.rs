@@ -32,7 +32,7 @@ use anyhow::Result;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::layout::{Topology, plan};
 use sealane_tests::clusters::{
-    Environment, ObjectKind, Product, export, fail_closed_injection, in_clusters, shop,
+    Environment, ObjectKind, Product, cpu_request, export, fail_closed_injection, in_clusters, shop,
 };
 use serde_json::{Value, json};
 use std::path::Path;
@@ -120,7 +120,7 @@ fn application() -> Value {
         "spec": {"replicas": 2, "selector": {"matchLabels": labels}, "template": {
             "metadata": {"labels": labels},
             "spec": {"terminationGracePeriodSeconds": 0, "containers": [{
-                "name": "echo", "image": IMAGE, "imagePullPolicy": "IfNotPresent", "env": [name],
+                "name": "echo", "image": IMAGE, "imagePullPolicy": "IfNotPresent", "env": [name], "resources": cpu_request(),
                 "args": ["serve", "--listen=0.0.0.0:8080", "--text=here is $(POD)"],
             }]},
         }},

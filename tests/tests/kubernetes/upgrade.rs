@@ -13,7 +13,7 @@ use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::packages::ChartPackages;
 use sealane_tests::charts::{NAMESPACE, root};
 use sealane_tests::clusters::{
-    Environment, ObjectKind, Product, export, in_clusters, program_image, two_flat_clusters,
+    Environment, ObjectKind, Product, cpu_request, export, in_clusters, program_image, two_flat_clusters,
 };
 use sealane_tests::previous_release::{self, PreviousRelease, ReleaseChoice};
 use sealane_tests::traffic::{RequestCounts, failures};
@@ -198,7 +198,7 @@ fn application() -> Value {
                 // later than it does.
                 "terminationGracePeriodSeconds": 25,
                 "containers": [{
-                    "name": "echo", "image": IMAGE, "imagePullPolicy": "IfNotPresent",
+                    "name": "echo", "image": IMAGE, "imagePullPolicy": "IfNotPresent", "resources": cpu_request(),
                     "args": ["serve", "--listen=[::]:8080", "--text=here is east"],
                     "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
                 }],
@@ -331,7 +331,7 @@ pub(crate) fn client(name: &str, args: &[&str]) -> Value {
             "terminationGracePeriodSeconds": 0,
             // The pod's DNS resolver makes one attempt, with a timeout longer than the client's request timeout.
             "dnsConfig": {"options": [{"name": "attempts", "value": "1"}, {"name": "timeout", "value": "10"}]},
-            "containers": [{"name": name, "image": IMAGE, "imagePullPolicy": "IfNotPresent", "args": args}],
+            "containers": [{"name": name, "image": IMAGE, "imagePullPolicy": "IfNotPresent", "args": args, "resources": cpu_request()}],
         },
     })
 }

@@ -46,6 +46,7 @@ pub(super) fn guarded() -> Value {
     pod["metadata"]["labels"] = json!({"app": "guarded", LABEL: "enabled"});
     let mut keeps = pod["spec"]["containers"][0].clone();
     keeps["name"] = json!("guarded");
+    keeps["resources"] = sealane_tests::clusters::cpu_request();
     // Give socat a longer timeout (`-t 5`): the server's greeting may come late on a busy machine.
     keeps["args"] = json!(["-t", "5", "TCP-LISTEN:8080,reuseaddr,fork", "SYSTEM:echo here is guarded; cat"]);
     let ends = json!({
