@@ -27,8 +27,9 @@ const VOLATILE_KEYS: [&str; 11] = [
     "view",
 ];
 
-/// The JSON paths that a restore changes: the server's ID, and whether an agent has confirmed its view to the server.
-const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
+/// The JSON paths that a restore changes: the server's ID, and what agents report on their view streams. A restored server refuses
+/// these streams while it waits for the exports of `idle`.
+const NOT_IN_BACKUPS: [&str; 6] = [".leader", ".held.current", ".access", ".routing", ".pod", ".usage"];
 
 /// The JSON output of each CLI query.
 type AnswersByQuery = BTreeMap<String, Value>;
