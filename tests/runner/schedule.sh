@@ -1,12 +1,10 @@
 # shellcheck shell=bash
 # Part of ./test: the order in which each tier runs its groups, and which of them run at the same time.
-# shellcheck disable=SC2154 # ./test sets programs, scratch, scope, parts and words
+# shellcheck disable=SC2154 # ./test sets programs, scope, parts and words
 
 first_groups=(unit e2e e2e-exclusive)
-# The groups that share the machine. Those that mostly wait come first, because the compiler runs beside them.
-queued_groups=(clusters-{networks,flat,install,upgrade} kubernetes-api e2e programs unit)
-exclusive_groups=({e2e,programs,kubernetes}-exclusive)
-ci_groups=("${queued_groups[@]}" "${exclusive_groups[@]}" charts kubernetes-outages)
+integration_groups=(clusters-{networks,flat,install,upgrade} kubernetes-{api,outages,exclusive} programs programs-exclusive charts)
+ci_groups=("${first_groups[@]}" "${integration_groups[@]}")
 
 # build_tools: builds the third-party programs of the test clusters. That takes minutes, once.
 build_tools() {
@@ -21,49 +19,44 @@ build_the_rest() {
   step "build and lints of the other tests" build --workspace && step "rules in tests/tiers" assign_all_groups
 }
 
-# run_unclaimed GROUP...: runs those of these groups that no other job has started.
-run_unclaimed() {
-  local group
-  for group in "$@"; do
-    mkdir "$scratch/claimed-$group" 2>/dev/null || continue
-    [[ "$group" =~ ^(clusters|kubernetes)- ]] || wait_for "$build_job"
-    run_groups "$group"
-  done
-}
-
 first_tier() { run_groups "${first_groups[@]}"; }
 
-integration_tier() {
-  mkdir "${first_groups[@]/#/$scratch/claimed-}"
-  run_ci_groups
+integration_tier() { run_overlapping "${integration_groups[@]}"; }
+
+ci_tier() { run_overlapping "${ci_groups[@]}"; }
+
+# run_selected GROUP...: runs those of these groups that run_overlapping was given.
+run_selected() {
+  local group
+  for group in "$@"; do [[ "$selected_groups" != *" $group "* ]] || run_groups "$group"; done
 }
 
-ci_tier() {
-  run_ci_groups
-  step "every test was scheduled" check_all_ran "${ci_groups[@]}" || true
-}
-
-run_ci_groups() {
+# run_overlapping GROUP...: runs these groups. Beside each heavy group run one that mostly waits, and low-priority work that only computes.
+run_overlapping() {
+  local selected_groups=" $* " build_job
   meanwhile low_priority build_the_rest
   build_job=$!
   build_tools
   # On two busy cores, Kubernetes' programs gain nothing by a second thread, and spend time to wake it.
   if (($(nproc) <= 2)); then export GOMAXPROCS=1; fi
   export SEALANE_SHARED=1
-  # Helm and Terraform only compute, and the outage tests are mostly idle.
-  RUST_TEST_THREADS=2 meanwhile low_priority run_unclaimed charts
-  RUST_TEST_THREADS=1 meanwhile run_unclaimed kubernetes-outages
-  for _ in 1 2; do meanwhile run_unclaimed "${queued_groups[@]}"; done
+  RUST_TEST_THREADS=$((RUST_TEST_THREADS > 3 ? RUST_TEST_THREADS - 2 : 1)) meanwhile run_selected kubernetes-{api,outages}
+  # One environment needs more than a core. Two at once on two cores make requests time out.
+  run_selected clusters-{networks,flat,install,upgrade}
+  wait "$build_job" || true # `join` reports its failure
+  RUST_TEST_THREADS=2 meanwhile low_priority run_selected charts
+  run_selected e2e programs unit
   join
   unset SEALANE_SHARED
-  run_unclaimed "${exclusive_groups[@]}"
+  run_selected {e2e,programs,kubernetes}-exclusive
+  step "every test was scheduled" check_all_ran "$@" || true
 }
 
-# test_static_programs: runs cluster tests with the programs and the image that a release has.
+# test_static_programs: runs the scenarios of `networks` and the resolver's test with the programs and the image of a release.
 test_static_programs() {
   local program
   program="$(env -u RUSTC_WORKSPACE_WRAPPER packaging/static-build)" || return
-  SEALANE_BIN="$program" run_group clusters-networks
+  SEALANE_BIN="$program" run_matching networks:: names_resolve_as_with_glibc
 }
 
 # fuzz: runs each fuzz target for five minutes.

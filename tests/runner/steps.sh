@@ -136,9 +136,6 @@ join() {
   behind=()
 }
 
-# wait_for PID: waits for one job of `meanwhile`. Unlike `wait`, it also works in another job.
-wait_for() { tail --pid="$1" --sleep-interval=0.2 --follow /dev/null; }
-
 # low_priority COMMAND...: for use with `meanwhile`.
 low_priority() {
   renice -n 19 -p "$BASHPID" >/dev/null || true
