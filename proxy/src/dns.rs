@@ -29,7 +29,8 @@ use tokio::time::timeout;
 
 /// The timeout of a lookup, with all its search domains and retries. A connection waits for it.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that the nameservers share in one round, so that a lookup reaches the last one before its timeout.
+/// The time that the nameservers share for one name of the search order. After a silent search domain, the rest of the lookup's
+/// timeout remains for the name itself.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent lookups. Each has two sockets.
 const MAX_LOOKUPS: usize = 256;
@@ -69,6 +70,8 @@ impl Resolver {
     pub(crate) fn new(resolv_conf: &str, hosts: &str, mark: Option<u32>) -> Self {
         let mut conf = ResolvConf::parse(resolv_conf);
         conf.timeout = conf.timeout.min(ROUND_TIMEOUT / conf.nameservers.len().max(1) as u32);
+        // A second round would end after the lookup's timeout. The transport retransmits lost queries within the first.
+        conf.attempts = 1;
         let known = Arc::<KnownAddresses>::default();
         let shared =
             Arc::new((DnsClient::new(mark), conf.clone(), Semaphore::new(MAX_LOOKUPS), Arc::clone(&known)));

@@ -123,6 +123,18 @@ async fn names_resolve_as_in_the_pod() {
     assert_eq!(resolver.names_of(V6.into()), ["db.corp", "large", "db"].map(host));
 }
 
+#[test]
+fn a_silent_search_domain_does_not_use_up_the_lookup_timeout() {
+    let lines = [1, 2, 3].map(|last| format!("nameserver {}\n", ip(last)));
+    for count in 1..=lines.len() {
+        for options in ["", "options timeout:30 attempts:5"] {
+            let conf = Resolver::new(&(lines[..count].concat() + options), "", None).conf;
+            let queries = u32::try_from(conf.attempts * conf.nameservers.len()).unwrap();
+            assert!(conf.timeout * queries < LOOKUP_TIMEOUT, "{conf:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_name_resolves_although_aaaa_queries_are_dropped() {
     let udp = socket().await;
