@@ -58,6 +58,15 @@ impl From<ErrorKind> for ResolveError {
     }
 }
 
+/// Whether a search gives unresponsive nameservers only the [`UNRESPONSIVE_TIMEOUT`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EarlyFailover {
+    Allowed,
+    /// Allowed, and that timeout has expired in this search.
+    Used,
+    Forbidden,
+}
+
 /// A DNS client without a cache.
 #[derive(Debug)]
 pub struct DnsClient {
@@ -78,18 +87,22 @@ impl DnsClient {
     /// # Errors
     /// Fails if there is no such name, or the nameservers fail.
     pub async fn look_up(&self, conf: &ResolvConf, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
-        let may_fail_over_early = conf.nameservers.iter().rev().skip(1).any(|it| self.is_unresponsive(*it));
-        match self.search(conf, name).await {
+        let mut failover = EarlyFailover::Allowed;
+        match self.search(conf, name, &mut failover).await {
             // The nameserver that got the short timeout may be the only one that knows the name.
-            Err(_) if may_fail_over_early => {
-                self.unresponsive().clear();
-                self.search(conf, name).await
+            Err(_) if failover == EarlyFailover::Used => {
+                self.search(conf, name, &mut EarlyFailover::Forbidden).await
             }
             result => result,
         }
     }
 
-    async fn search(&self, conf: &ResolvConf, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
+    async fn search(
+        &self,
+        conf: &ResolvConf,
+        name: &str,
+        failover: &mut EarlyFailover,
+    ) -> Result<Vec<IpAddr>, ResolveError> {
         let (mut error, mut skips_search_domains) = (ResolveError::NotFound, false);
         for candidate in conf.candidates(name) {
             if skips_search_domains && candidate.has_search_domain {
@@ -98,7 +111,7 @@ impl DnsClient {
             // A search domain may make the name too long. Raw labels may begin with a hyphen, as they may with glibc.
             let labels = candidate.name.split_terminator('.').map(str::as_bytes);
             let Ok(name) = Name::from_labels(labels) else { continue };
-            match self.query_nameservers(conf, &name).await {
+            match self.query_nameservers(conf, &name, failover).await {
                 QueryOutcome::Addresses(found) => return Ok(found),
                 QueryOutcome::AliasOnly => return Err(ResolveError::NotFound),
                 QueryOutcome::NxDomain | QueryOutcome::NoData => {}
@@ -113,7 +126,12 @@ impl DnsClient {
     }
 
     /// The first conclusive outcome, or else the most informative failure.
-    async fn query_nameservers(&self, conf: &ResolvConf, name: &Name) -> QueryOutcome {
+    async fn query_nameservers(
+        &self,
+        conf: &ResolvConf,
+        name: &Name,
+        failover: &mut EarlyFailover,
+    ) -> QueryOutcome {
         let mut order = conf.nameservers.clone();
         if conf.rotate && !order.is_empty() {
             order.rotate_left(rand::random_range(0..conf.nameservers.len()));
@@ -122,11 +140,15 @@ impl DnsClient {
         for round in 0..conf.attempts {
             for (at, &nameserver) in order.iter().enumerate() {
                 let fails_over_early = round == 0
+                    && *failover != EarlyFailover::Forbidden
                     && self.is_unresponsive(nameserver)
                     && order[at + 1..].iter().any(|next| !self.is_unresponsive(*next));
                 let limit = if fails_over_early { UNRESPONSIVE_TIMEOUT } else { conf.timeout };
                 let outcome = self.query_both_families(conf, nameserver, name, limit).await;
                 self.record(nameserver, &outcome);
+                if fails_over_early && outcome == QueryOutcome::TimedOut {
+                    *failover = EarlyFailover::Used;
+                }
                 if outcome.is_conclusive() {
                     return outcome;
                 }

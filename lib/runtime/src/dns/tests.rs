@@ -29,7 +29,7 @@ async fn nameserver(number: u8) -> String {
             message.metadata.recursion_available = true;
             match (number, question.name.to_ascii().rsplit('.').nth(1).unwrap()) {
                 (1, "nxdomain" | "db") => message.metadata.response_code = ResponseCode::NXDomain,
-                (2, "cluster") => message.metadata.response_code = ResponseCode::NXDomain,
+                (2, "cluster" | "forwarded") => message.metadata.response_code = ResponseCode::NXDomain,
                 (1, "servfail") => message.metadata.response_code = ResponseCode::ServFail,
                 (1, "refused") => {
                     message.metadata.response_code = ResponseCode::Refused;
@@ -37,7 +37,7 @@ async fn nameserver(number: u8) -> String {
                 }
                 (1, "referral") => message.metadata.recursion_available = false,
                 (1, "nodata") => {}
-                (1, "silent") => continue,
+                (1, "silent" | "forwarded") => continue,
                 (1, "lossy" | "cluster") if is_first => continue,
                 (1, "mismatched") if is_first => message.queries[0].query_type = RecordType::TXT,
                 _ if question.query_type != RecordType::A => {}
@@ -107,6 +107,12 @@ async fn a_denial_after_a_short_timeout_is_checked_with_the_first_nameserver() {
     let once = format!("{first}options timeout:1 attempts:1");
     assert_eq!(look_up(&client, &once, "silent").await, Err(ResolveError::Unavailable));
     assert_eq!(look_up(&client, &(first + &nameserver(2).await), "cluster").await, Ok(vec![ip(1)]));
+}
+
+#[tokio::test]
+async fn a_lookup_is_also_repeated_if_its_own_search_made_the_nameserver_unresponsive() {
+    let conf = nameserver(1).await + &nameserver(2).await + "search forwarded cluster\noptions timeout:4";
+    assert_eq!(look_up(&DnsClient::new(None), &conf, "db").await, Ok(vec![ip(1)]));
 }
 
 #[tokio::test]
