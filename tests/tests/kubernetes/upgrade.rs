@@ -28,7 +28,7 @@ pub(crate) const IMAGE: &str = "docker.io/library/traffic:test";
 const NAME: &str = "echo.shop.svc.clusterset.local.";
 /// The client pods in `west`. Each sends fifty requests a second.
 const CLIENTS: [&str; 2] = ["caller", "resolver"];
-/// The minimum number of requests per client, however busy the machine is.
+/// The test continues until each client has this many responses.
 const MIN_REQUESTS: u64 = 2000;
 /// How long a change may take to propagate while pods are replaced with new images.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -107,9 +107,11 @@ fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
             ensure!(removals.is_empty(), "something was taken away: {removals:#?}");
             ensure!(!changes.is_empty(), "the pods that came and went are changes");
         }
-        for count in traffic.counts().await? {
-            ensure!(count.failed == 0 && count.answered >= MIN_REQUESTS, "{count:?}");
-        }
+        until_true("each client has enough responses", PROPAGATION_TIMEOUT, async || {
+            Ok(traffic.counts().await?.iter().all(|count| count.answered >= MIN_REQUESTS))
+        })
+        .await?;
+        traffic.check_progress("at the end").await?;
         // A DNS query needs a retry if kube-proxy deletes its conntrack entry later than the agent lingers: a wall-clock limit.
         ensure!(
             traffic.retries() == 0 || !benchmark::is_enabled(),

@@ -163,15 +163,13 @@ async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
     // When an agent dies its stream ends, so a new agent process can open a session without waiting for the lease to expire.
     drop(holder);
     let began = std::time::Instant::now();
-    loop {
-        let mut again = TestSession::open(&bench, 1, &east, 3, 2).await.unwrap();
-        match again.next_reply().await {
-            Ok(_) => break,
-            Err(refused) => assert!(refused.message().starts_with("held"), "{refused}"),
-        }
-        assert!(began.elapsed() < benchmark_limit(LEASE_TTL), "it waited for the lease's end");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the log records the end of the stream", || async {
+        let session = bench.replica(1).state().1.state.clusters[&east.id].session.clone();
+        session.filter(|session| session.closed)
+    })
+    .await;
+    TestSession::open(&bench, 1, &east, 3, 2).await.unwrap().next_reply().await.unwrap();
+    assert!(began.elapsed() < benchmark_limit(LEASE_TTL), "it waited for the lease's end");
     bench.stop().await;
 }
 

@@ -47,8 +47,8 @@ fn cert_manager_issues_and_renews_a_clusters_root() {
         let third = issuer.renew(&north.plane, "Never").await?;
         ensure!(third.key == second.key && third.certificate != second.certificate);
         wait_for_whole_rotation(&pair, &third).await?;
-        let tally = traffic.stop().await;
-        ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
+        let tally = traffic.stop_when_conclusive().await;
+        ensure!(tally.failed == 0, "{tally:?}");
 
         let problems = pair.federation.client()?.problems().await?.context("no list of problems")?.problems;
         ensure!(problems.iter().all(|problem| problem.code != "certificate-expiring"), "{problems:?}");
