@@ -27,9 +27,8 @@ const VOLATILE_KEYS: [&str; 11] = [
     "view",
 ];
 
-/// The JSON paths that a restore changes: the server's ID, and what agents report on their view streams. A restored server refuses
-/// these streams while it waits for the exports of `idle`.
-const NOT_IN_BACKUPS: [&str; 6] = [".leader", ".held.current", ".access", ".routing", ".pod", ".usage"];
+/// The JSON paths that a restore changes: the server's ID, and whether an agent has confirmed its view to the server.
+const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
 
 /// The JSON output of each CLI query.
 type AnswersByQuery = BTreeMap<String, Value>;
@@ -111,20 +110,20 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     [&east, &west].into_iter().try_for_each(check_no_state_file_was_discarded)?;
     let mut federation = LocalFederation::stopped(lab, 1);
     federation.start(0).await?;
-    let as_then = async |federation: &LocalFederation, ignored: &[&str]| {
+    let as_then = async |federation: &LocalFederation, then: &AnswersByQuery, ignored: &[&str]| {
         wait::until_true("all is said that was said", WAIT_TIMEOUT, async || {
             let now = released::run_queries(federation).await?.into_iter().chain(all_written()?).collect();
-            contains_recorded_answers(&then, &now, &corrected, ignored)
+            contains_recorded_answers(then, &now, &corrected, ignored)
         })
         .await
     };
-    as_then(&federation, &[]).await?;
+    as_then(&federation, &then, &[]).await?;
     history_is_whole(released, &federation).await?;
     // Raising the federation's command version, and rewriting the data in the current format, changes no query's output.
     federation.sealane(&["server", "raise-version"]).await?;
     federation.servers[0].process.take().context("it runs")?.terminate().await?;
     federation.start(0).await?;
-    as_then(&federation, &[]).await?;
+    as_then(&federation, &then, &[]).await?;
     answered(&east).await?;
     a_token_still_admits(lab).await?;
     if released.folder.join(released::OPERATOR_DIR).exists() {
@@ -133,10 +132,26 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     }
     if let Some(backup) = released.backup() {
         restore(lab, &mut federation, &backup).await?;
-        as_then(&federation, &NOT_IN_BACKUPS).await.context("after a restore of its backup")?;
+        remove_agent_reports(&mut then);
+        as_then(&federation, &then, &NOT_IN_BACKUPS).await.context("after a restore of its backup")?;
         answered(&east).await?;
     }
     Ok(())
+}
+
+/// Removes from the answers of `explain` what agents reported on their view streams. A restored server refuses these streams while
+/// it waits for the exports of `idle`.
+fn remove_agent_reports(answers: &mut AnswersByQuery) {
+    let explanations = answers.iter_mut().filter(|(query, _)| query.starts_with("explain "));
+    for answer in explanations.filter_map(|(_, answer)| answer.as_object_mut()) {
+        answer.remove("routing");
+        answer.retain(|key, value| key != "access" || value.as_array().is_some_and(Vec::is_empty));
+        let decisions = answer.get_mut("decisions").and_then(Value::as_array_mut).into_iter().flatten();
+        for decision in decisions.filter_map(Value::as_object_mut) {
+            decision.remove("pod");
+            decision.remove("usage");
+        }
+    }
 }
 
 /// An agent starts without a file that it cannot read, such as its journal, and logs the file's path with the error.
