@@ -1,4 +1,4 @@
-//! Runs `./test` and `.ci/run` in a workspace of four tiny crates. They must never pass without running what was asked for.
+//! Runs `./test` and `.ci/run` in a workspace of five tiny crates. They must never pass without running what was asked for.
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,8 +12,9 @@ use tokio::time::timeout;
 
 const SCRIPTS: [&str; 3] = ["test", "tests/runner", ".ci/run"];
 
-/// The packages that the script selects by name.
-const PACKAGES: [&str; 4] = ["sealane", "sealane-tests", "sealane-proxy", "sealane-manual-tests"];
+/// The packages that the script selects by name, and one that it builds late.
+const PACKAGES: [&str; 5] =
+    ["sealane", "sealane-tests", "sealane-proxy", "sealane-manual-tests", "sealane-agent"];
 
 /// The unit tests of the package `sealane`.
 const TESTS: &str = r#"#[cfg(test)]
@@ -165,6 +166,7 @@ fn ci_runs_each_test_once_and_resumes_only_what_passed_with_the_same_inputs() {
         // On a busy machine, a build at the lowest priority would time out.
         workspace.expect("ln -s /bin/true tests/runner/renice", 0, "").await?;
         workspace.write("sealane-tests/src/bin/clusters.rs", "fn main() {}\n")?;
+        workspace.write("sealane-agent/src/main.rs", "fn main() {}\n")?;
         workspace.write("tests/inputs", "e2e::* page.md\n")?;
         workspace.write(
             "tests/tiers",
@@ -172,6 +174,7 @@ fn ci_runs_each_test_once_and_resumes_only_what_passed_with_the_same_inputs() {
         )?;
         ALL.iter().try_for_each(|name| workspace.write_recording_test(name, "runs"))?;
         workspace.expect_runs(RESUME, 0, &ALL).await?;
+        workspace.expect_runs(RESUME, 0, &[]).await?;
         workspace.expect_runs("./test integration", 0, &["charts", "kubernetes"]).await?;
 
         workspace.write("target/late.fails", "")?;
@@ -209,6 +212,8 @@ test ! -e fails.txt
             ("test -e .git/green", 1, ""),
             ("mv fails.txt new.txt", 0, ""),
             ("touch same.txt", 0, ""),
+            // A restored cache has other file attributes than Git's index has recorded.
+            ("touch -d 2020-01-01 target/tools/checkout/same.txt", 0, ""),
             ("echo a >edited.txt", 0, ""),
             (".ci/run", 0, "changed: ./edited.txt ./new.txt present: edited.txt new.txt same.txt ."),
             ("git add --all", 0, ""),

@@ -27,10 +27,12 @@ find_tests() {
 # build PACKAGES...: builds and lints all programs and tests of these packages.
 build() { cargo build --locked "$@" --bins --tests --keep-going && find_tests --locked "$@" --tests; }
 
-# build_early_tests: builds the programs and the Kubernetes tests, which mostly wait. The other tests are built while they run.
+# build_early_tests: builds the programs that tests start, and lists them in the file `programs`. Then builds the Kubernetes tests,
+# which mostly wait. The other tests are built while they run.
 build_early_tests() {
   local selection=("${cargo_options[@]}" -p sealane-tests --test kubernetes)
-  cargo build "${selection[@]}" -p sealane -p sealane-proxy --bins --keep-going && find_tests "${selection[@]}"
+  cargo build "${selection[@]}" -p sealane -p sealane-proxy --bins --keep-going --message-format json-render-diagnostics |
+    sed -nE 's/.*"kind":\["bin"\].*"executable":"([^"]+)".*/\1/p' >"$scratch/programs" && find_tests "${selection[@]}"
 }
 
 # targets_with WORD: the test targets that have a function or a module whose name contains WORD, as arguments of Cargo.

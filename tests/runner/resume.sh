@@ -19,10 +19,9 @@ start_recording() {
     files_digest . ':!*.rs' ':!*.md' ':!docs' ':!.github' ':!tests/tiers' ':!tests/inputs'
     env -u SEALANE_SKIPPED | grep -E '^(SEALANE|PROPTEST)_' | sort
   } | digest)"
-  # The excluded programs are built later, and no test starts them.
   programs_digest="$(
-    find -L "$programs" ${SEALANE_BIN:+"$SEALANE_BIN"*} -maxdepth 1 -type f -executable \
-      ! -name bench ! -name sim ! -name sealane-image -print0 | sort -zu | xargs -0r cat | digest
+    printf '%s\n' "${SEALANE_BIN:-}"{,-proxy} | sort -u - "$scratch/programs" |
+      while read -r program; do [[ ! -f "$program" ]] || cat "$program"; done | digest
   )"
   input_patterns=() input_digests=()
   while read -ra rule; do

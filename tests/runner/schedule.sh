@@ -54,9 +54,10 @@ run_overlapping() {
 
 # test_static_programs: runs the scenarios of `networks` and the resolver's test with the programs and the image of a release.
 test_static_programs() {
-  local program
+  local program status=0
   program="$(env -u RUSTC_WORKSPACE_WRAPPER packaging/static-build)" || return
-  SEALANE_BIN="$program" run_matching networks:: names_resolve_as_with_glibc
+  SEALANE_BIN="$program" run_group clusters-networks || status=1
+  SEALANE_BIN="$program" run_matching names_resolve_as_with_glibc && return "$status"
 }
 
 # fuzz: runs each fuzz target for five minutes.
