@@ -159,7 +159,7 @@ fn script_passes_only_if_the_selected_tests_ran_and_passed() {
 
 #[test]
 fn ci_runs_each_test_once_and_resumes_only_what_passed_with_the_same_inputs() {
-    const ALL: [&str; 4] = ["charts", "e2e", "kubernetes", "late"];
+    const ALL: [&str; 5] = ["charts", "e2e", "kubernetes", "late", "pure"];
     const RESUME: &str = "./test ci --resume";
     beside_others(async || {
         let workspace = ScriptWorkspace::new().await?;
@@ -170,7 +170,7 @@ fn ci_runs_each_test_once_and_resumes_only_what_passed_with_the_same_inputs() {
         workspace.write("tests/inputs", "e2e::* page.md\n")?;
         workspace.write(
             "tests/tiers",
-            "charts charts::*\ne2e-exclusive e2e::*\nclusters-flat kubernetes::*\nunit *\n",
+            "charts charts::*\ne2e-exclusive e2e::*\nclusters-flat kubernetes::*\nunit-pure pure::*\nunit *\n",
         )?;
         ALL.iter().try_for_each(|name| workspace.write_recording_test(name, "runs"))?;
         workspace.expect_runs(RESUME, 0, &ALL).await?;

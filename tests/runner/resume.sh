@@ -36,7 +36,7 @@ start_recording() {
 fingerprints() {
   local base name fingerprint rule
   base="$common_digest-$(digest <"$3")"
-  [[ "$1" == unit ]] || base+="-$programs_digest"
+  [[ "$1" == unit* ]] || base+="-$programs_digest"
   while read -r name; do
     fingerprint="$base"
     for rule in "${!input_patterns[@]}"; do

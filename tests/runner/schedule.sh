@@ -2,7 +2,8 @@
 # Part of ./test: the order in which each tier runs its groups, and which of them run at the same time.
 # shellcheck disable=SC2154 # ./test sets programs, scope, parts and words
 
-first_groups=(unit e2e e2e-exclusive)
+unit_groups=(unit-pure unit)
+first_groups=("${unit_groups[@]}" e2e e2e-exclusive)
 integration_groups=(clusters-{networks,flat,install,upgrade} kubernetes-{api,outages,exclusive} programs programs-exclusive charts)
 ci_groups=("${first_groups[@]}" "${integration_groups[@]}")
 
@@ -31,21 +32,33 @@ run_selected() {
   for group in "$@"; do [[ "$selected_groups" != *" $group "* ]] || run_groups "$group"; done
 }
 
+# after_build GROUP...: like run_selected, once build_the_rest has ended. Unlike `wait`, it also works in the background.
+after_build() {
+  flock --shared "$scratch/build.lock" true
+  run_selected "$@"
+}
+
+# run_waiting_groups: the groups that mostly wait, with fewer threads.
+run_waiting_groups() {
+  RUST_TEST_THREADS=$((RUST_TEST_THREADS > 3 ? RUST_TEST_THREADS - 2 : 1)) run_selected kubernetes-{api,outages}
+  RUST_TEST_THREADS=2 after_build unit
+}
+
 # run_overlapping GROUP...: runs these groups. Beside each heavy group run one that mostly waits, and low-priority work that only computes.
 run_overlapping() {
-  local selected_groups=" $* " build_job
-  meanwhile low_priority build_the_rest
-  build_job=$!
+  local selected_groups=" $* "
+  # The job inherits the lock, and releases it when it ends.
+  { flock 8 && meanwhile with_nice 19 build_the_rest; } 8>"$scratch/build.lock"
   build_tools
   # On two busy cores, Kubernetes' programs gain nothing by a second thread, and spend time to wake it.
   if (($(nproc) <= 2)); then export GOMAXPROCS=1; fi
   export SEALANE_SHARED=1
-  RUST_TEST_THREADS=$((RUST_TEST_THREADS > 3 ? RUST_TEST_THREADS - 2 : 1)) meanwhile run_selected kubernetes-{api,outages}
+  meanwhile run_waiting_groups
+  # At the lowest priority, Terraform's providers could miss the timeout of their start.
+  RUST_TEST_THREADS=1 meanwhile with_nice 10 after_build unit-pure charts
   # One environment needs more than a core. Two at once on two cores make requests time out.
   run_selected clusters-{networks,flat,install,upgrade}
-  wait "$build_job" || true # `join` reports its failure
-  RUST_TEST_THREADS=2 meanwhile low_priority run_selected charts
-  run_selected e2e programs unit
+  after_build e2e programs
   join
   unset SEALANE_SHARED
   run_selected {e2e,programs,kubernetes}-exclusive
@@ -84,7 +97,8 @@ nightly_tier() {
       static) step "static programs" test_static_programs ;;
       benchmark) SEALANE_BENCHMARK=1 RUST_TEST_THREADS=1 run_groups benchmark ;;
       properties)
-        PROPTEST_CASES=1024 PROPTEST_MAX_GLOBAL_REJECTS=65536 step "property tests, PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" run_group unit
+        echo "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
+        PROPTEST_CASES=1024 PROPTEST_MAX_GLOBAL_REJECTS=65536 run_groups "${unit_groups[@]}"
         ;;
       simulator)
         step simulator env -u RUSTC_WORKSPACE_WRAPPER \

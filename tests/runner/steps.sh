@@ -136,8 +136,8 @@ join() {
   behind=()
 }
 
-# low_priority COMMAND...: for use with `meanwhile`.
-low_priority() {
-  renice -n 19 -p "$BASHPID" >/dev/null || true
-  "$@"
+# with_nice VALUE COMMAND...: runs it at a lower priority. For use with `meanwhile`.
+with_nice() {
+  renice -n "$1" -p "$BASHPID" >/dev/null || true
+  "${@:2}"
 }
