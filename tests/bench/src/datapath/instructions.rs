@@ -2,6 +2,7 @@
 //!
 //! Invariant: the count depends on the program, and not on the speed of the machine. The work of a proxy depends on what has arrived
 //! when it wakes up. So one request is in flight at a time, and all processes share one CPU, on which a wakeup preempts nobody.
+//! The processes that probe the gateway are frozen, because each probe costs it a TLS handshake.
 
 mod auxv;
 mod callgrind;
@@ -152,7 +153,7 @@ async fn measure(
     let chain = SealaneChain::start(&lab, &options).await?;
     let _backend = BenchBackend::start(sealane::backend(&lab))?;
     let entry = chain.wait_until_reachable().await?;
-    let counter = RoundCounter { args, callgrind: &callgrind, proxies: chain.proxies()? };
+    let counter = RoundCounter { args, callgrind: &callgrind, chain: &chain };
     let rounds = match load {
         CountedLoad::Http1 | CountedLoad::Tcp => {
             let (mut stream, mut response) = (load::open(entry).await?, response_buffer());
@@ -184,17 +185,18 @@ async fn request_and_close(entry: SocketAddr) -> Result<()> {
 struct RoundCounter<'a> {
     args: &'a InstructionsArgs,
     callgrind: &'a Callgrind,
-    proxies: [u32; 3],
+    chain: &'a SealaneChain,
 }
 
 impl RoundCounter<'_> {
     async fn count(&self, mut request: impl AsyncFnMut() -> Result<()>) -> Result<Vec<RoundCounts>> {
-        let mut rounds = Vec::new();
+        let (proxies, mut rounds) = (self.chain.proxies()?, Vec::new());
+        self.chain.freeze_probers()?;
         for _ in 0..=self.args.rounds {
             for _ in 0..self.args.requests {
                 tokio::time::timeout(RESPONSE_TIMEOUT, request()).await.context("no response in time")??;
             }
-            let [out, gateway, inbound] = self.proxies.map(|proxy| self.callgrind.take_count(proxy));
+            let [out, gateway, inbound] = proxies.map(|proxy| self.callgrind.take_count(proxy));
             rounds.push(tokio::try_join!(out, gateway, inbound)?.into());
         }
         // The first round is the warm-up.

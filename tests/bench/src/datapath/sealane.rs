@@ -220,4 +220,10 @@ impl SealaneChain {
             running(&self.west.pod("echo-1")?.sidecar)?,
         ])
     }
+
+    /// Freezes the processes that probe the chain's gateway: both agents, and the gateway of the calling cluster.
+    pub(crate) fn freeze_probers(&self) -> Result<()> {
+        let probers = [&self.east.agent, &self.west.agent, &self.east.gateway];
+        probers.into_iter().flatten().try_for_each(|process| process.signal(rustix::process::Signal::STOP))
+    }
 }
