@@ -10,7 +10,7 @@ mod tests;
 pub mod transport;
 
 pub use client::{DnsClient, ResolveError};
-pub use response::addresses;
+pub use response::DnsResponse;
 
 use crate::env::env_var;
 use crate::error_text::describe_dns_error;
@@ -74,7 +74,7 @@ pub async fn resolve_authority(authority: &str) -> io::Result<Vec<SocketAddr>> {
     resolve(host.trim_matches(['[', ']']), port).await
 }
 
-pub(crate) fn lookup_error(error: ResolveError) -> io::Error {
+fn lookup_error(error: ResolveError) -> io::Error {
     io::Error::other(match error {
         ResolveError::NotFound => describe_dns_error("the nameservers do not know it"),
         error => describe_dns_error(error),

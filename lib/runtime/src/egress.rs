@@ -198,7 +198,13 @@ impl Egress {
 /// Fails if that lookup fails or times out.
 pub async fn resolve_cached(host: &str) -> io::Result<Vec<std::net::SocketAddr>> {
     let found = tokio::time::timeout(FIRST_LOOKUP_TIMEOUT, DnsCache::system().resolve(host, 0)).await;
-    found.unwrap_or_else(|_| Err(crate::dns::lookup_error(crate::dns::ResolveError::Unavailable)))
+    found.unwrap_or_else(|_| {
+        let seconds = FIRST_LOOKUP_TIMEOUT.as_secs();
+        let text = format!(
+            "the DNS lookup takes over {seconds} s: check the nameservers and search domains in resolv.conf"
+        );
+        Err(io::Error::other(text))
+    })
 }
 
 fn proxy_error(proxy: &impl std::fmt::Display, error: &io::Error) -> io::Error {

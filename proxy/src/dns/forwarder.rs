@@ -3,9 +3,8 @@
 //! Invariants: no query or response is changed, cached or refused. The proxy knows an address before the application does.
 
 use super::Resolver;
-use hickory_proto::op::Message;
 use sealane_capture::dns_redirect::DnsRedirect;
-use sealane_runtime::dns::addresses;
+use sealane_runtime::dns::DnsResponse;
 use sealane_runtime::dns::transport::{MAX_DATAGRAM_BYTES, forward_udp, udp_socket};
 use std::collections::VecDeque;
 use std::io;
@@ -75,9 +74,9 @@ pub(super) async fn serve(resolver: Arc<Resolver>, socket: UdpSocket, nameserver
 /// Records the addresses for the name in the question, also without a search domain. The targets of its aliases get none: the
 /// owner of a zone can name any target.
 fn learn(resolver: &Resolver, response: &[u8]) {
-    let Ok(response) = Message::from_vec(response) else { return };
+    let Some(response) = DnsResponse::decode(response) else { return };
     let [question] = &response.queries[..] else { return };
-    let (name, addresses) = (question.name.to_ascii().to_ascii_lowercase(), addresses(&response));
+    let (name, addresses) = (question.name.to_ascii().to_ascii_lowercase(), response.addresses());
     let name = name.trim_end_matches('.');
     let search = resolver.conf.search.iter();
     for name in

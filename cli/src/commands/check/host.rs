@@ -160,7 +160,7 @@ async fn check_reachable(egress: &Egress, target: &EgressTarget) -> Vec<CheckRes
             }
             Err(error) => {
                 let hint = sealane_runtime::error_text::describe_io_error(&error);
-                return vec![CheckResult::failed(format!("DNS has no address for {}", target.host), hint)];
+                return vec![CheckResult::failed(format!("cannot resolve {}", target.host), hint)];
             }
         }
     }

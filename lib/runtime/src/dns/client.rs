@@ -3,7 +3,7 @@
 //! Invariant: a nameserver is asked only after those before it have failed. A later one may not know the cluster's names.
 
 use super::response::QueryOutcome;
-use super::{address_order, transport};
+use super::transport;
 use hickory_proto::op::Query;
 use hickory_proto::rr::{Name, RecordType};
 use sealane_core::net::resolv_conf::ResolvConf;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(250);
 /// After this time, or with its next response, such a nameserver gets its whole timeout again.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(30);
-/// How long to wait for the other address family once one has addresses. It allows one retry.
+/// How long to wait for the AAAA response once the A response has addresses. It allows one retry.
 const TIMEOUT_AFTER_ADDRESSES: Duration = Duration::from_millis(1500);
 /// How long to wait for the AAAA response once the A response has denied the name. Each search domain may take this long.
 const TIMEOUT_AFTER_NXDOMAIN: Duration = Duration::from_millis(200);
@@ -159,7 +159,7 @@ impl DnsClient {
         best
     }
 
-    /// Sends the A and the AAAA query. Some firewalls drop one type, so the first response limits the wait for the second.
+    /// Sends the A and the AAAA query. Some firewalls drop AAAA queries, so the A response limits the wait for the other.
     async fn query_both_families(
         &self,
         conf: &ResolvConf,
@@ -188,11 +188,8 @@ impl DnsClient {
                 };
                 QueryOutcome::merge(first, within(limit, v6).await)
             }
-            first = &mut v6 => {
-                // Some nameservers deny an existing name in their AAAA response (RFC 4074).
-                let limit = if has_routable_address(&first) { TIMEOUT_AFTER_ADDRESSES } else { limit };
-                QueryOutcome::merge(within(limit, v4).await, first)
-            }
+            // An IPv6 address may be unreachable, and some nameservers deny an existing name in their AAAA response (RFC 4074).
+            first = &mut v6 => QueryOutcome::merge(v4.await, first),
         }
     }
 
@@ -214,10 +211,6 @@ impl DnsClient {
         all.retain(|_, since| since.elapsed() < UNRESPONSIVE_TTL);
         all
     }
-}
-
-fn has_routable_address(outcome: &QueryOutcome) -> bool {
-    matches!(outcome, QueryOutcome::Addresses(found) if found.iter().any(|ip| address_order::source_address(*ip).is_some()))
 }
 
 async fn within(limit: Duration, query: impl Future<Output = QueryOutcome>) -> QueryOutcome {

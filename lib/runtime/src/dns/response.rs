@@ -1,10 +1,47 @@
 //! Decides what a nameserver's responses mean for a lookup.
 
-use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::op::{Header, Metadata, Query, ResponseCode};
+use hickory_proto::rr::{RData, Record};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 /// The maximum number of addresses that are read from one response.
 const MAX_ADDRESSES: usize = 64;
+
+/// A response up to the end of its answer section. As in glibc, a defect in a later section does no harm.
+#[derive(Debug)]
+pub struct DnsResponse {
+    pub(super) metadata: Metadata,
+    /// The question section.
+    pub queries: Vec<Query>,
+    answers: Vec<Record>,
+    has_additionals: bool,
+}
+
+impl DnsResponse {
+    /// Returns `None` if the header, a question or an answer is malformed.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let decoder = &mut BinDecoder::new(bytes);
+        let Header { metadata, counts } = Header::read(decoder).ok()?;
+        let queries = (0..counts.queries).map(|_| Query::read(decoder).ok()).collect::<Option<_>>()?;
+        let answers = (0..counts.answers).map(|_| Record::read(decoder).ok()).collect::<Option<_>>()?;
+        Some(DnsResponse { metadata, queries, answers, has_additionals: counts.additionals > 0 })
+    }
+
+    /// The addresses of the name in the question, and of its CNAME targets. Some forwarders add those of other names.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        let targets = self.answers.iter().filter_map(|record| match &record.data {
+            RData::CNAME(target) => Some(&target.0),
+            _ => None,
+        });
+        let names: HashSet<_> = self.queries.iter().map(|query| &query.name).chain(targets).collect();
+        let records = self.answers.iter().filter(|record| names.contains(&record.name));
+        records.filter_map(|record| Some(record.data.ip_addr()?.to_canonical())).take(MAX_ADDRESSES).collect()
+    }
+}
 
 /// The outcome of a query, from the most to the least informative.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,10 +60,9 @@ pub(super) enum QueryOutcome {
 }
 
 impl QueryOutcome {
-    pub(super) fn of(response: &Message) -> Self {
-        let (header, found) = (&response.metadata, addresses(response));
-        let has_additionals = !response.additionals.is_empty() || response.edns.is_some();
-        let is_referral = !(header.authoritative || header.recursion_available || has_additionals);
+    pub(super) fn of(response: &DnsResponse) -> Self {
+        let (header, found) = (&response.metadata, response.addresses());
+        let is_referral = !(header.authoritative || header.recursion_available || response.has_additionals);
         match header.response_code {
             ResponseCode::NoError if !found.is_empty() => Self::Addresses(found),
             ResponseCode::NoError if !response.answers.is_empty() => Self::AliasOnly,
@@ -42,6 +78,8 @@ impl QueryOutcome {
         match (v4, v6) {
             (Self::Addresses(v4), Self::Addresses(v6)) => Self::Addresses([v4, v6].concat()),
             (_, found @ Self::Addresses(_)) => found,
+            // The nameserver serves this domain, so the search continues.
+            (Self::Refused, v6) if v6.is_conclusive() => Self::ServFail,
             // Most names have no IPv6 address, so that response alone proves nothing.
             (failed, _) if !failed.is_conclusive() => failed,
             (v4, v6) => v4.min(v6),
@@ -52,11 +90,4 @@ impl QueryOutcome {
     pub(super) fn is_conclusive(&self) -> bool {
         matches!(self, Self::Addresses(_) | Self::AliasOnly | Self::NxDomain | Self::NoData)
     }
-}
-
-/// The addresses of the name in a response's question. The nameserver has followed its aliases.
-#[must_use]
-pub fn addresses(response: &Message) -> Vec<IpAddr> {
-    let all = response.answers.iter().filter_map(|record| Some(record.data.ip_addr()?.to_canonical()));
-    all.take(MAX_ADDRESSES).collect()
 }

@@ -16,6 +16,10 @@ fn ip(last: u8) -> IpAddr {
     [192, 0, 2, last].into()
 }
 
+fn record(name: &str, address: IpAddr) -> Record {
+    Record::from_rdata(name.parse().unwrap(), 0, RData::from(address))
+}
+
 /// Starts a nameserver that answers with the address `number`. The last label of a name selects the behaviour of number 1.
 async fn nameserver(number: u8) -> String {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -27,7 +31,9 @@ async fn nameserver(number: u8) -> String {
             let question = message.queries[0].clone();
             let is_first = seen.insert(buffer[..length].to_vec());
             message.metadata.recursion_available = true;
-            match (number, question.name.to_ascii().rsplit('.').nth(1).unwrap()) {
+            let (name, is_a) = (question.name.to_ascii(), question.query_type == RecordType::A);
+            let behaviour = name.rsplit('.').nth(1).unwrap();
+            match (number, behaviour) {
                 (1, "nxdomain" | "db") => message.metadata.response_code = ResponseCode::NXDomain,
                 (2, "cluster" | "forwarded") => message.metadata.response_code = ResponseCode::NXDomain,
                 (1, "servfail") => message.metadata.response_code = ResponseCode::ServFail,
@@ -36,14 +42,27 @@ async fn nameserver(number: u8) -> String {
                     message.queries.clear();
                 }
                 (1, "referral") => message.metadata.recursion_available = false,
+                (1, "a-refused") if is_a => message.metadata.response_code = ResponseCode::Refused,
                 (1, "nodata") => {}
                 (1, "silent" | "forwarded") => continue,
                 (1, "lossy" | "cluster") if is_first => continue,
                 (1, "mismatched") if is_first => message.queries[0].query_type = RecordType::TXT,
-                _ if question.query_type != RecordType::A => {}
-                _ => message.answers.push(Record::from_rdata(question.name, 0, RData::from(ip(number)))),
+                // The query is answered when it is sent for the third time.
+                (1, "a-late")
+                    if is_a && (is_first || seen.insert([b"again", &buffer[..length]].concat())) =>
+                {
+                    continue;
+                }
+                (1, "a-late") if !is_a => message.answers.push(record(&name, Ipv6Addr::LOCALHOST.into())),
+                _ if !is_a => {}
+                (1, "merged") => message.answers = vec![record("ns.example.", ip(9)), record(&name, ip(1))],
+                _ => message.answers.push(record(&name, ip(number))),
             }
-            socket.send_to(&message.to_vec().unwrap(), from).await.unwrap();
+            let mut response = message.to_vec().unwrap();
+            if behaviour == "miscounted" {
+                response[11] = 1; // ARCOUNT
+            }
+            socket.send_to(&response, from).await.unwrap();
         }
     });
     line
@@ -60,6 +79,7 @@ async fn the_search_continues_after_a_denial_or_servfail() {
     for (conf, name, expected) in [
         ("search ok\noptions ndots:2", "a.b.nxdomain", Ok(1)),
         ("search nxdomain nodata servfail ok", "db", Ok(1)),
+        ("search a-refused ok", "db", Ok(1)),
         ("search ok", "db.refused", Ok(1)),
         ("search refused\noptions ndots:5", "db.ok", Ok(1)),
         ("search refused ok", "db", Err(ResolveError::Unavailable)),
@@ -71,6 +91,22 @@ async fn the_search_continues_after_a_denial_or_servfail() {
         let found = look_up(&DnsClient::new(None), &format!("{server}{conf}"), name).await;
         assert_eq!(found, expected.map(|last| vec![ip(last)]), "{name} with {conf}");
     }
+}
+
+#[tokio::test]
+async fn a_defect_after_the_answer_section_is_ignored() {
+    assert_eq!(look_up(&DnsClient::new(None), &nameserver(1).await, "miscounted").await, Ok(vec![ip(1)]));
+}
+
+#[tokio::test]
+async fn addresses_of_other_names_are_ignored() {
+    assert_eq!(look_up(&DnsClient::new(None), &nameserver(1).await, "merged").await, Ok(vec![ip(1)]));
+}
+
+#[tokio::test]
+async fn an_ipv6_address_does_not_shorten_the_wait_for_ipv4() {
+    let found = look_up(&DnsClient::new(None), &nameserver(1).await, "a-late").await;
+    assert_eq!(found, Ok(vec![ip(1), Ipv6Addr::LOCALHOST.into()]));
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 //!
 //! Invariant: each query has its own socket and a random ID, so that a response is hard to forge.
 
+use super::DnsResponse;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use sealane_core::net::resolv_conf::ResolvConf;
 use socket2::{Domain, Socket, Type};
@@ -25,7 +26,7 @@ pub(super) async fn exchange(
     nameserver: SocketAddr,
     mark: Option<u32>,
     question: Query,
-) -> io::Result<Message> {
+) -> io::Result<DnsResponse> {
     let mut query = Message::new(rand::random(), MessageType::Query, OpCode::Query);
     query.metadata.recursion_desired = true;
     query.add_query(question);
@@ -45,7 +46,7 @@ async fn exchange_udp(
     nameserver: SocketAddr,
     mark: Option<u32>,
     query: &Message,
-) -> io::Result<Option<Message>> {
+) -> io::Result<Option<DnsResponse>> {
     let (socket, bytes) = (connect_udp(nameserver, mark)?, query.to_vec().map_err(io::Error::other)?);
     loop {
         socket.send(&bytes).await?;
@@ -53,7 +54,7 @@ async fn exchange_udp(
         while let Ok(datagram) = timeout_at(deadline, receive(&socket, query.metadata.id.to_be_bytes())).await
         {
             // Some nameservers truncate in the middle of a record.
-            match Message::from_vec(&datagram?).ok().filter(|response| !response.metadata.truncation) {
+            match DnsResponse::decode(&datagram?).filter(|response| !response.metadata.truncation) {
                 Some(response) if !is_response_to(query, &response) => {}
                 response => return Ok(response),
             }
@@ -61,19 +62,19 @@ async fn exchange_udp(
     }
 }
 
-async fn exchange_tcp(nameserver: SocketAddr, mark: Option<u32>, query: &Message) -> io::Result<Message> {
+async fn exchange_tcp(nameserver: SocketAddr, mark: Option<u32>, query: &Message) -> io::Result<DnsResponse> {
     let bytes = query.to_vec().map_err(io::Error::other)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut stream = crate::tcp::connect(nameserver, mark).await?;
     stream.write_all(&[&length.to_be_bytes(), &bytes[..]].concat()).await?;
     let mut response = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut response).await?;
-    let response = Message::from_vec(&response).map_err(io::Error::other)?;
-    if is_response_to(query, &response) { Ok(response) } else { Err(ErrorKind::InvalidData.into()) }
+    let response = DnsResponse::decode(&response).filter(|response| is_response_to(query, response));
+    response.ok_or_else(|| ErrorKind::InvalidData.into())
 }
 
 /// Some nameservers omit the question from an error response.
-fn is_response_to(query: &Message, response: &Message) -> bool {
+fn is_response_to(query: &Message, response: &DnsResponse) -> bool {
     let is_error = !matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
     response.metadata.id == query.metadata.id
         && (response.queries == query.queries || is_error && response.queries.is_empty())
