@@ -11,7 +11,7 @@ mod results;
 use super::backend::{BenchBackend, response_buffer};
 use super::grpc::{self, GrpcBackend};
 use super::load::{self, RESPONSE_TIMEOUT};
-use super::sealane::{self, ChainOptions, SealaneChain};
+use super::sealane::{self, ChainOptions, SealaneChain, SessionMode};
 use super::{binary, namespace, proxy_binary};
 use crate::affinity;
 use crate::report::BenchReport;
@@ -26,6 +26,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+/// The requests in a round. A round is short, so that in some rounds no timer fires.
+const ROUND_REQUESTS: u32 = 50;
+/// The rounds after the warm-up. Together they carry less than the 1 MiB at which a connection leaves its session.
+const ROUNDS: u32 = 14;
+
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct InstructionsArgs {
     /// The `sealane-proxy` program to measure [default: the one beside `sealane`]. The server and the agents are not measured, so
@@ -38,12 +43,9 @@ pub(crate) struct InstructionsArgs {
     /// Run only these loads.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<CountedLoad>,
-    /// The number of requests in a round.
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
-    requests: u32,
-    /// The number of rounds, after one for warm-up.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
+    /// Measure dedicated mTLS connections, which also carry a connection after its first MiB, instead of sessions.
+    #[arg(long)]
+    no_sessions: bool,
 }
 
 /// The request that a load repeats.
@@ -103,13 +105,11 @@ pub(crate) async fn run(args: InstructionsArgs) -> Result<BenchReport> {
         };
         counts.push(LoadCounts { name: load.name(), rounds, baseline });
     }
-    let mut report = results::report(&counts, args.requests);
+    let mut report = results::report(&counts, ROUND_REQUESTS);
     report.notes.push(format!(
-        "User-space instructions of {}, counted by {}: the median of {} rounds of {} requests, with its range.",
+        "User-space instructions of {}, counted by {}: each proxy's minimum in {ROUNDS} rounds of {ROUND_REQUESTS} requests.",
         proxy.display(),
-        valgrind.trim(),
-        args.rounds,
-        args.requests
+        valgrind.trim()
     ));
     Ok(report)
 }
@@ -149,11 +149,14 @@ async fn measure(
     let callgrind = Callgrind::wrap(proxy)?;
     let lab = LocalLab::new(sealane.to_owned(), &std::env::temp_dir(), "info")?;
     let program = callgrind.program();
-    let options = ChainOptions::through_gateway(Some(&program), load.meshed_service().is_some(), 1);
+    let mut options = ChainOptions::through_gateway(Some(&program), load.meshed_service().is_some(), 1);
+    if args.no_sessions {
+        options.sessions = SessionMode::Off;
+    }
     let chain = SealaneChain::start(&lab, &options).await?;
     let _backend = BenchBackend::start(sealane::backend(&lab))?;
     let entry = chain.wait_until_reachable().await?;
-    let counter = RoundCounter { args, callgrind: &callgrind, chain: &chain };
+    let counter = RoundCounter { callgrind: &callgrind, chain: &chain };
     let rounds = match load {
         CountedLoad::Http1 | CountedLoad::Tcp => {
             let (mut stream, mut response) = (load::open(entry).await?, response_buffer());
@@ -167,7 +170,7 @@ async fn measure(
         CountedLoad::Connects => counter.count(async || request_and_close(entry).await).await?,
     };
     if let Some(service) = load.meshed_service() {
-        chain.check_requests_counted(service, u64::from(args.requests) * u64::from(args.rounds)).await?;
+        chain.check_requests_counted(service, (ROUND_REQUESTS * ROUNDS).into()).await?;
     }
     Ok(rounds)
 }
@@ -183,7 +186,6 @@ async fn request_and_close(entry: SocketAddr) -> Result<()> {
 
 /// Counts the instructions of a chain's proxies in each round of a load.
 struct RoundCounter<'a> {
-    args: &'a InstructionsArgs,
     callgrind: &'a Callgrind,
     chain: &'a SealaneChain,
 }
@@ -192,8 +194,8 @@ impl RoundCounter<'_> {
     async fn count(&self, mut request: impl AsyncFnMut() -> Result<()>) -> Result<Vec<RoundCounts>> {
         let (proxies, mut rounds) = (self.chain.proxies()?, Vec::new());
         self.chain.freeze_probers()?;
-        for _ in 0..=self.args.rounds {
-            for _ in 0..self.args.requests {
+        for _ in 0..=ROUNDS {
+            for _ in 0..ROUND_REQUESTS {
                 tokio::time::timeout(RESPONSE_TIMEOUT, request()).await.context("no response in time")??;
             }
             let [out, gateway, inbound] = proxies.map(|proxy| self.callgrind.take_count(proxy));

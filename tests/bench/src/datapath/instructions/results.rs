@@ -1,6 +1,5 @@
 //! The report of the instruction counts.
 
-use crate::datapath::figure::RepeatedMeasurement;
 use crate::datapath::hop::HOPS;
 use crate::report::{BenchReport, ReportTable};
 
@@ -21,11 +20,11 @@ pub(super) fn report(loads: &[LoadCounts], requests: u32) -> BenchReport {
     let mut table = ReportTable::new("Instructions per request", &[&["load"][..], &HOPS, &["all"]].concat());
     for LoadCounts { name, rounds, baseline } in loads {
         let Some(measured) = per_request(rounds, requests) else { continue };
-        let mut headline = format!("{name}: {:.0} instructions", measured[3].overall);
+        let mut headline = format!("{name}: {} instructions", measured[3]);
         table.rows.push(row((*name).to_owned(), &measured));
         if let Some(baseline) = per_request(baseline, requests) {
-            let changes = [0, 1, 2, 3]
-                .map(|at| format!("{:+.2}%", (measured[at].overall / baseline[at].overall - 1.0) * 100.0));
+            let changes =
+                [0, 1, 2, 3].map(|at| format!("{:+.2}%", (measured[at] / baseline[at] - 1.0) * 100.0));
             headline += &format!(", {} against the baseline", changes[3]);
             table.rows.push(row(format!("{name}, baseline"), &baseline));
             table.rows.push(row(format!("{name}, change"), &changes));
@@ -36,13 +35,13 @@ pub(super) fn report(loads: &[LoadCounts], requests: u32) -> BenchReport {
     report
 }
 
-/// The median of each hop, and of their sum. `None` without a round.
-fn per_request(rounds: &[RoundCounts], requests: u32) -> Option<[RepeatedMeasurement; 4]> {
-    let median = |hops: std::ops::Range<usize>| {
-        let sums = rounds.iter().map(|round| round[hops.clone()].iter().sum::<u64>());
-        RepeatedMeasurement::median(&sums.map(|sum| sum as f64 / f64::from(requests)).collect::<Vec<_>>())
+/// The minimum of each hop, because timers and session renewals only add to a round, and their sum. `None` without a round.
+fn per_request(rounds: &[RoundCounts], requests: u32) -> Option<[f64; 4]> {
+    let minimum = |hop: usize| {
+        rounds.iter().map(|round| round[hop]).min().map(|count| (count as f64 / f64::from(requests)).round())
     };
-    Some([median(0..1)?, median(1..2)?, median(2..3)?, median(0..3)?])
+    let (out, gateway, inbound) = (minimum(0)?, minimum(1)?, minimum(2)?);
+    Some([out, gateway, inbound, out + gateway + inbound])
 }
 
 fn row(label: String, cells: &[impl ToString]) -> Vec<String> {
@@ -54,8 +53,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_round_is_compared_with_the_baseline() {
-        let rounds = vec![[5300, 1000, 3900], [9000, 1000, 3900], [5290, 1000, 3900]];
+    fn the_minimum_of_each_hop_is_compared_with_the_baseline() {
+        let rounds = vec![[5300, 1500, 4400], [9000, 1000, 4400], [5400, 1500, 3900]];
         let compared = LoadCounts { name: "GET", rounds, baseline: vec![[5000, 1000, 4000]] };
         let alone = LoadCounts { name: "PUT", rounds: vec![[1000, 2000, 3000]], baseline: Vec::new() };
         let report = report(&[compared, alone], 10);
@@ -66,7 +65,7 @@ mod tests {
         assert_eq!(
             report.tables[0].rows,
             [
-                ["GET", "530 [529 - 900]", "100 [100 - 100]", "390 [390 - 390]", "1020 [1019 - 1390]"],
+                ["GET", "530", "100", "390", "1020"],
                 ["GET, baseline", "500", "100", "400", "1000"],
                 ["GET, change", "+6.00%", "+0.00%", "-2.50%", "+2.00%"],
                 ["PUT", "100", "200", "300", "600"],
