@@ -27,9 +27,6 @@ const VOLATILE_KEYS: [&str; 11] = [
     "view",
 ];
 
-/// The JSON paths that a restore changes: the server's ID, and whether an agent has confirmed its view to the server.
-const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
-
 /// The JSON output of each CLI query.
 type AnswersByQuery = BTreeMap<String, Value>;
 
@@ -104,26 +101,26 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     let imports: AnswersByQuery = then.clone().into_iter().filter(|(what, _)| is_of_imports(what)).collect();
     ensure!(imports.len() > 6, "{imports:?}");
     wait::until_true("agents write what they wrote", WAIT_TIMEOUT, async || {
-        contains_recorded_answers(&imports, &all_written()?.collect(), &corrected, &[])
+        contains_recorded_answers(&imports, &all_written()?.collect(), &corrected)
     })
     .await?;
     [&east, &west].into_iter().try_for_each(check_no_state_file_was_discarded)?;
     let mut federation = LocalFederation::stopped(lab, 1);
     federation.start(0).await?;
-    let as_then = async |federation: &LocalFederation, then: &AnswersByQuery, ignored: &[&str]| {
+    let as_then = async |federation: &LocalFederation, then: &AnswersByQuery| {
         wait::until_true("all is said that was said", WAIT_TIMEOUT, async || {
             let now = released::run_queries(federation).await?.into_iter().chain(all_written()?).collect();
-            contains_recorded_answers(then, &now, &corrected, ignored)
+            contains_recorded_answers(then, &now, &corrected)
         })
         .await
     };
-    as_then(&federation, &then, &[]).await?;
+    as_then(&federation, &then).await?;
     history_is_whole(released, &federation).await?;
     // Raising the federation's command version, and rewriting the data in the current format, changes no query's output.
     federation.sealane(&["server", "raise-version"]).await?;
     federation.servers[0].process.take().context("it runs")?.terminate().await?;
     federation.start(0).await?;
-    as_then(&federation, &then, &[]).await?;
+    as_then(&federation, &then).await?;
     answered(&east).await?;
     a_token_still_admits(lab).await?;
     if released.folder.join(released::OPERATOR_DIR).exists() {
@@ -132,18 +129,25 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     }
     if let Some(backup) = released.backup() {
         restore(lab, &mut federation, &backup).await?;
-        remove_agent_reports(&mut then);
-        as_then(&federation, &then, &NOT_IN_BACKUPS).await.context("after a restore of its backup")?;
+        remove_what_a_restore_changes(&mut then);
+        as_then(&federation, &then).await.context("after a restore of its backup")?;
         answered(&east).await?;
     }
     Ok(())
 }
 
-/// Removes from the answers of `explain` what agents reported on their view streams. A restored server refuses these streams while
-/// it waits for the exports of `idle`.
-fn remove_agent_reports(answers: &mut AnswersByQuery) {
-    let explanations = answers.iter_mut().filter(|(query, _)| query.starts_with("explain "));
-    for answer in explanations.filter_map(|(_, answer)| answer.as_object_mut()) {
+/// Removes the server's ID, and from the answers of `explain` what agents reported on their view streams. A restored server refuses
+/// these streams while it waits for the exports of `idle`.
+fn remove_what_a_restore_changes(answers: &mut AnswersByQuery) {
+    for (query, answer) in answers {
+        let Some(answer) = answer.as_object_mut() else { continue };
+        answer.remove("leader");
+        if !query.starts_with("explain ") {
+            continue;
+        }
+        if let Some(held) = answer.get_mut("held").and_then(Value::as_object_mut) {
+            held.remove("current");
+        }
         answer.remove("routing");
         answer.retain(|key, value| key != "access" || value.as_array().is_some_and(Vec::is_empty));
         let decisions = answer.get_mut("decisions").and_then(Value::as_array_mut).into_iter().flatten();
@@ -209,14 +213,12 @@ fn contains_recorded_answers(
     then: &AnswersByQuery,
     now: &AnswersByQuery,
     corrected: &BTreeMap<String, String>,
-    ignored: &[&str],
 ) -> Result<bool> {
     let mut lost = Vec::new();
     for (what, then) in then {
         compare(what, then, now.get(what).unwrap_or(&Value::Null), &mut lost);
     }
     lost.retain(|(at, _)| !corrected.keys().any(|wrong| at.starts_with(wrong.as_str())));
-    lost.retain(|(at, _)| !ignored.iter().any(|key| at.ends_with(key)));
     let lost: Vec<String> = lost.into_iter().map(|(at, how)| format!("{at} {how}")).collect();
     ensure!(lost.is_empty(), "{}", lost.join("\n"));
     Ok(true)

@@ -96,10 +96,7 @@ nightly_tier() {
     case "$part" in
       static) step "static programs" test_static_programs ;;
       benchmark) SEALANE_BENCHMARK=1 RUST_TEST_THREADS=1 run_groups benchmark ;;
-      properties)
-        echo "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
-        PROPTEST_CASES=1024 PROPTEST_MAX_GLOBAL_REJECTS=65536 run_groups "${unit_groups[@]}"
-        ;;
+      properties) PROPTEST_CASES=1024 PROPTEST_MAX_GLOBAL_REJECTS=65536 run_groups "${unit_groups[@]}" ;;
       simulator)
         step simulator env -u RUSTC_WORKSPACE_WRAPPER \
           cargo run --locked --release -p sealane-sim -- --seed "$PROPTEST_RNG_SEED" --seeds 20000

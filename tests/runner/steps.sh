@@ -72,6 +72,7 @@ finish() {
   sed 's/^/SKIPPED  /' "$SEALANE_SKIPPED"
   failed_tests
   sed 's/^/FAILED   /' "$failures"
+  if [[ -s "$failures" && "${PROPTEST_RNG_SEED:-1}" != 1 ]]; then echo "the seed was PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"; fi
   echo "total $SECONDS s"
   if [[ -s "$failures" ]]; then exit 1; fi
   if [[ ! -s "$SEALANE_SKIPPED" ]]; then
