@@ -6,16 +6,18 @@ use clap::{Args, Parser, Subcommand};
 use std::io::Write;
 use std::path::PathBuf;
 
+const EXAMPLES: &str = r"Examples:
+  cargo build --release -p sealane -p sealane-proxy
+  cargo run -p sealane-image -- build --binary target/release/sealane \
+    --proxy-binary target/release/sealane-proxy --out sealane.oci.tar
+  ctr -n k8s.io images import sealane.oci.tar
+  kind load image-archive sealane.oci.tar --name sealane-east
+  skopeo copy --preserve-digests oci-archive:sealane.oci.tar \
+    docker://registry.example.org/sealane:0.5.0";
+
 /// Builds the container image of Sealane, as an OCI archive.
 #[derive(Debug, Parser)]
-#[command(
-    name = "sealane-image",
-    after_help = "Examples:\n  cargo build --release -p sealane -p sealane-proxy\n  cargo run -p sealane-image -- \
-                  build --binary target/release/sealane --proxy-binary target/release/sealane-proxy \
-                  --out sealane.oci.tar\n  ctr -n k8s.io images import \
-                  sealane.oci.tar\n  kind load image-archive sealane.oci.tar --name east\n  skopeo copy \
-                  --preserve-digests oci-archive:sealane.oci.tar docker://registry.example.org/sealane:0.5.0"
-)]
+#[command(name = "sealane-image", after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

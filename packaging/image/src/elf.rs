@@ -73,7 +73,8 @@ pub(crate) fn architecture(program: &Path) -> Result<&'static str> {
     File::open(program)
         .and_then(|file| file.take(ELF_HEADER_SIZE).read_to_end(&mut header))
         .with_context(|| format!("can not read {}", program.display()))?;
-    machine(&header).with_context(|| format!("{} is no program that an image can hold", program.display()))
+    machine(&header)
+        .with_context(|| format!("{} is not a Linux program for amd64 or arm64", program.display()))
 }
 
 fn machine(bytes: &[u8]) -> Result<&'static str> {

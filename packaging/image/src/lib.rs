@@ -177,11 +177,13 @@ pub fn write_platforms(images: &[OciImage], path: &Path) -> Result<String> {
     to_file(path, |out| write_platforms_to(images, out))
 }
 
+/// Replaces the file only with a complete archive.
 fn to_file(path: &Path, write: impl FnOnce(&mut BufWriter<File>) -> Result<String>) -> Result<String> {
-    let file = File::create(path).with_context(|| format!("can not make {}", path.display()))?;
-    let mut out = BufWriter::new(file);
-    let digest = write(&mut out)?;
-    out.into_inner()?.sync_all().with_context(|| format!("can not write {}", path.display()))?;
+    let (partial, failed) =
+        (path.with_added_extension("partial"), || format!("cannot write {}", path.display()));
+    let mut out = BufWriter::new(File::create(&partial).with_context(failed)?);
+    let digest = write(&mut out).inspect_err(|_| drop(std::fs::remove_file(&partial)))?;
+    out.into_inner()?.sync_all().and_then(|()| std::fs::rename(&partial, path)).with_context(failed)?;
     Ok(digest)
 }
 
@@ -192,7 +194,7 @@ fn write_platforms_to(images: &[OciImage], out: &mut impl Write) -> Result<Strin
         let (platform, parts) = (image.platform(), image.parts()?);
         ensure!(
             platforms.insert(platform.to_string(), parts).is_none(),
-            "two of the programs are for the same kind of machine: {platform}"
+            "two programs have the same platform: {platform}"
         );
     }
     let entries = platforms.values().map(|parts| parts.entry.clone()).collect::<Vec<_>>();
@@ -268,7 +270,7 @@ fn check_full_name(name: &str) -> Result<()> {
     let tag_is_good = !tag.is_empty() && !tag.contains('/');
     ensure!(
         tag_is_good && path.contains('/') && registry.contains(['.', ':']),
-        "{name:?} is no whole name of an image: write REGISTRY/PATH:TAG, as in docker.io/library/sealane:0.1.0"
+        "{name:?} is not a fully qualified image name: write REGISTRY/PATH:TAG, as in registry.example.org/sealane:1.2.3"
     );
     Ok(())
 }

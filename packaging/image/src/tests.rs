@@ -140,6 +140,16 @@ fn multi_platform_image_has_one_name() {
 }
 
 #[test]
+fn a_failed_write_keeps_the_previous_archive() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("image.tar");
+    std::fs::write(&path, "previous").unwrap();
+    assert!(write_platforms(&[], &path).is_err());
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), "previous");
+    assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+}
+
+#[test]
 fn unqualified_image_name_is_rejected() {
     for bad in [
         "sealane",
