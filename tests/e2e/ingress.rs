@@ -38,6 +38,20 @@ async fn wait_for_output(federation: &LocalFederation, command: &[&str], text: &
     .map(drop)
 }
 
+async fn check_connection_follows_canary_and_renewal(
+    open: &mut KeepAliveConnection,
+    gateway: &mut LocalIngress,
+    east: &LabCluster,
+) -> Result<()> {
+    let is_canary = async || Ok(responder(open).await? == "west/cart-v2");
+    wait::until_true("the open connection reaches the canary", WAIT_TIMEOUT, is_canary).await?;
+    gateway.renew_certificate(east)?;
+    let is_renewed = async || gateway.connect().await.map(|_| true);
+    wait::until_true("the new certificate is served", WAIT_TIMEOUT, is_renewed).await?;
+    ensure!(responder(open).await? == "west/cart-v2", "the open connection still works");
+    Ok(())
+}
+
 async fn commands_see_the_gateway(
     federation: &LocalFederation,
     gateway: &LocalIngress,
@@ -71,27 +85,28 @@ fn a_gateway_follows_its_routes_and_certificates() {
         let client = LocalPodSpec::client("client", "client", lab.address(8, 100), 15_008);
         let client = client.meshed().calling("cart", 80, 18_001);
         tokio::try_join!(east.start_pod(client), export_versions(lab, &mut west))?;
-        let mut inside = open_meter(east.pod("client")?.calls("shop/cart:80")?).await?;
         let mut gateway = LocalIngress::start(&east, lab.address(8, 101), "cart").await?;
         open_meter(gateway.socket(HTTP_PORT)).await?.wait_for_share("west/cart-v1", 100).await?;
         pipeline::check_previews(&federation, &lab.path().join("route.yaml")).await?;
         pipeline::check_foreign_routes_are_refused(&federation, &east, &lab.path().join("route.yaml"))
             .await?;
 
-        // These connections open only now, because the checks above can outlast the Gateway's idle timeout.
+        // These connections open only now, and are used at the same time, so that none reaches an idle timeout.
+        let mut inside = open_meter(east.pod("client")?.calls("shop/cart:80")?).await?;
         let mut outside = open_meter(gateway.socket(HTTP_PORT)).await?;
-        outside.wait_for_share("west/cart-v1", 100).await?;
+        tokio::try_join!(
+            inside.wait_for_share("west/cart-v1", 100),
+            outside.wait_for_share("west/cart-v1", 100)
+        )?;
         let mut open = gateway.connect().await?;
         ensure!(responder(&mut open).await? == "west/cart-v1");
 
         east.apply("canary", CANARY)?;
-        inside.wait_for_share("west/cart-v2", 100).await?;
-        outside.wait_for_share("west/cart-v2", 100).await?;
-
-        gateway.renew_certificate(&east)?;
-        let is_renewed = async || gateway.connect().await.map(|_| true);
-        wait::until_true("the new certificate is served", WAIT_TIMEOUT, is_renewed).await?;
-        ensure!(responder(&mut open).await? == "west/cart-v2", "the open connection still works");
+        tokio::try_join!(
+            inside.wait_for_share("west/cart-v2", 100),
+            outside.wait_for_share("west/cart-v2", 100),
+            check_connection_follows_canary_and_renewal(&mut open, &mut gateway, &east)
+        )?;
 
         commands_see_the_gateway(&federation, &gateway, &lab.path().join("ca.crt")).await?;
         telemetry::check_log_and_trace(&gateway, &receiver).await?;

@@ -136,7 +136,8 @@ fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
         let streams = [ExportStream::start(east, Vec::new()), ExportStream::start(west, Vec::new())];
         wait_for_progress(&streams, 60).await?;
         let leader = federation.leader().await?;
-        let victim = (0..3).find(|at| *at != leader).context("no follower")?;
+        // Not the first server: only that one has the root key, and can admit the new one.
+        let victim = (1..3).find(|at| *at != leader).context("no follower")?;
         federation.kill(victim);
         let id = federation.id_of(victim).await?;
         federation.sealane(&["server", "remove", &id.to_string()]).await?;

@@ -6,22 +6,23 @@ use sealane_demo::harness::{
     ChildProcess, LabClusterSpec, LocalFederation, LocalLab, TrafficGenerator, http, wait,
 };
 use sealane_lab::{ClusterPair, call, in_lab};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The lifetime of all certificates: those of servers, agents and proxies.
-const CERTIFICATE_TTL: &str = "5s";
+const CERTIFICATE_TTL_SECONDS: usize = 5;
 /// The number of certificate renewals that the test waits for in each component. They take many certificate lifetimes.
 const RENEWALS: usize = 10;
 /// The timeout for all renewals.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn pair(lab: &LocalLab) -> Result<ClusterPair> {
+    let ttl = &format!("{CERTIFICATE_TTL_SECONDS}s");
     let short = |name: &str, block| {
         let mut spec = LabClusterSpec::new(name, block);
-        spec.agent = ["--svid-ttl", CERTIFICATE_TTL].map(str::to_owned).to_vec();
+        spec.agent = ["--svid-ttl", ttl].map(str::to_owned).to_vec();
         spec
     };
-    let federation = LocalFederation::with_options(lab, 3, &["--certificate-ttl", CERTIFICATE_TTL]).await?;
+    let federation = LocalFederation::with_options(lab, 3, &["--certificate-ttl", ttl]).await?;
     ClusterPair::of(lab, federation, short("east", 1), short("west", 3)).await
 }
 
@@ -45,6 +46,7 @@ fn renewals(holder: &ChildProcess) -> usize {
 #[test]
 fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
     in_lab(async |lab| {
+        let start = Instant::now();
         let mut pair = pair(lab).await?;
         let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
         let traffic = TrafficGenerator::start(entry);
@@ -67,10 +69,15 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         let tally = traffic.stop_when_conclusive().await;
         ensure!(tally.failed == 0, "{tally:?}");
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
-        // There is no renewal storm: about two renewals per lifetime.
+        // There is no renewal storm: about two renewals per lifetime. The first server also renews the administrator's certificate.
         for holder in holders(&pair)? {
             let count = renewals(holder);
-            ensure!(count < 5 * RENEWALS, "{} renewed {count} times", holder.name());
+            let lifetimes = usize::try_from(start.elapsed().as_secs())? / CERTIFICATE_TTL_SECONDS + 1;
+            ensure!(
+                count < 6 * lifetimes,
+                "{} renewed {count} times in {lifetimes} lifetimes",
+                holder.name()
+            );
         }
         // The control plane still works: a change propagates.
         pair.west.unexport("shop", "echo")?;
