@@ -100,10 +100,18 @@ impl ClusterSnapshot {
 
     /// The objects that changed or are being deleted in a later snapshot, one per line.
     fn pending_changes(&self, later: &Self) -> Vec<String> {
-        let ending = later.0.iter().filter(|(_, object)| !object["metadata"]["deletionTimestamp"].is_null());
+        let ending = later.0.iter().filter(|(_, object)| later.is_being_deleted(object));
         let mut lines = self.difference(later);
         lines.extend(ending.map(|(name, _)| format!("{name} is being deleted")));
         lines
+    }
+
+    /// A volume whose claim is gone counts too: its provisioner deletes it some seconds later.
+    fn is_being_deleted(&self, object: &Value) -> bool {
+        let spec = &object["spec"];
+        let is_claim = |other: &Value| other["metadata"]["uid"] == spec["claimRef"]["uid"];
+        !object["metadata"]["deletionTimestamp"].is_null()
+            || spec["persistentVolumeReclaimPolicy"] == "Delete" && !self.0.values().any(is_claim)
     }
 
     /// The objects that were added, removed or changed in a later snapshot, one per line.
