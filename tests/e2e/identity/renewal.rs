@@ -38,8 +38,9 @@ fn holders(pair: &ClusterPair) -> Result<Vec<&ChildProcess>> {
 }
 
 fn renewals(holder: &ChildProcess) -> usize {
-    // Matches the renewal log lines of servers, agents and proxies.
-    let renewed = |l: &&str| l.contains(" renewed th") && l.contains("'s certificate");
+    // The first server also renews the administrator's certificate, which does not count.
+    let own = ["this server", "the agent", "the proxy"].map(|who| format!("renewed {who}'s certificate"));
+    let renewed = |line: &&str| own.iter().any(|message| line.contains(message));
     holder.log_text().lines().filter(renewed).count()
 }
 
@@ -69,12 +70,12 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         let tally = traffic.stop_when_conclusive().await;
         ensure!(tally.failed == 0, "{tally:?}");
         ensure!(pair.west.exited_processes().is_empty() && pair.east.exited_processes().is_empty());
-        // There is no renewal storm: about two renewals per lifetime. The first server also renews the administrator's certificate.
+        // There is no renewal storm: about two renewals per lifetime.
         for holder in holders(&pair)? {
             let count = renewals(holder);
             let lifetimes = usize::try_from(start.elapsed().as_secs())? / CERTIFICATE_TTL_SECONDS + 1;
             ensure!(
-                count < 6 * lifetimes,
+                count < 4 * lifetimes,
                 "{} renewed {count} times in {lifetimes} lifetimes",
                 holder.name()
             );

@@ -107,7 +107,7 @@ fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
             ensure!(removals.is_empty(), "something was taken away: {removals:#?}");
             ensure!(!changes.is_empty(), "the pods that came and went are changes");
         }
-        traffic.wait_for_responses(MIN_REQUESTS).await?;
+        traffic.wait_for_responses(MIN_REQUESTS, PROPAGATION_TIMEOUT).await?;
         traffic.check_progress("at the end").await?;
         // A DNS query needs a retry if kube-proxy deletes its conntrack entry later than the agent lingers: a wall-clock limit.
         ensure!(
@@ -269,13 +269,13 @@ impl<'a> ClientTraffic<'a> {
         let clients = json!({"apiVersion": "v1", "kind": "List", "items": [caller, resolver]});
         environment.apply("west", &clients.to_string()).await?;
         let mut traffic = ClientTraffic { environment, seen: [RequestCounts::default(); 2] };
-        traffic.wait_for_responses(100).await?;
+        traffic.wait_for_responses(100, POD_START_TIMEOUT).await?;
         traffic.check_progress("at the beginning").await?;
         Ok(traffic)
     }
 
-    async fn wait_for_responses(&self, minimum: u64) -> Result<()> {
-        until_true(&format!("each client has {minimum} responses"), POD_START_TIMEOUT, async || {
+    async fn wait_for_responses(&self, minimum: u64, timeout: Duration) -> Result<()> {
+        until_true(&format!("each client has {minimum} responses"), timeout, async || {
             Ok(self.counts().await?.iter().all(|count| count.answered >= minimum))
         })
         .await?;
