@@ -177,10 +177,10 @@ pub fn write_platforms(images: &[OciImage], path: &Path) -> Result<String> {
     to_file(path, |out| write_platforms_to(images, out))
 }
 
-/// Replaces the file only with a complete archive.
+/// Replaces the file only with a complete archive, also if several processes write it at once.
 fn to_file(path: &Path, write: impl FnOnce(&mut BufWriter<File>) -> Result<String>) -> Result<String> {
-    let (partial, failed) =
-        (path.with_added_extension("partial"), || format!("cannot write {}", path.display()));
+    let partial = path.with_added_extension(format!("{}.partial", std::process::id()));
+    let failed = || format!("cannot write {}", path.display());
     let mut out = BufWriter::new(File::create(&partial).with_context(failed)?);
     let digest = write(&mut out).inspect_err(|_| drop(std::fs::remove_file(&partial)))?;
     out.into_inner()?.sync_all().and_then(|()| std::fs::rename(&partial, path)).with_context(failed)?;

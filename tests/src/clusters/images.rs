@@ -105,12 +105,10 @@ fn links() -> ImageLayer {
 
 /// Builds the images and writes their OCI archive atomically, unless that file exists.
 fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<OciImage>>) -> Result<()> {
-    if archive.exists() {
-        return Ok(());
+    if !archive.exists() {
+        write_together(&images()?, archive)?;
     }
-    let unfinished = archive.with_extension(format!("{}.new", std::process::id()));
-    write_together(&images()?, &unfinished)?;
-    std::fs::rename(&unfinished, archive).with_context(|| format!("can not make {}", archive.display()))
+    Ok(())
 }
 
 /// Imports an archive into a node. Returns the image names that containerd prints.
