@@ -30,13 +30,16 @@ fn components_use_post_quantum_key_exchange_and_fall_back_behind_a_firewall() {
             (pair.west.pod("echo-1")?.admin, "proxy", "server"),
         ] {
             let labels = [("side", side), ("key_exchange", "X25519MLKEM768")];
-            let count =
-                inspect::metric(admin, &format!("sealane_{program}_tls_handshakes_total"), &labels).await?;
-            ensure!(count > 0, "{program} as {side}");
+            wait_until_counted(admin, &format!("sealane_{program}_tls_handshakes_total"), &labels).await?;
         }
         servers_refuse_only_sealanes_classical_clients(lab, &pair.federation).await?;
         restarted_proxies_pass_a_firewall(&mut pair).await
     });
+}
+
+async fn wait_until_counted(admin: SocketAddr, metric: &str, labels: &[(&str, &str)]) -> Result<()> {
+    let counted = async || Ok(inspect::metric(admin, metric, labels).await? > 0);
+    wait::until_true(&format!("{metric}{labels:?} is above 0"), WAIT_TIMEOUT, counted).await.map(drop)
 }
 
 async fn servers_refuse_only_sealanes_classical_clients(
@@ -54,9 +57,7 @@ async fn servers_refuse_only_sealanes_classical_clients(
         ensure!(!output.status.success() && text.contains(cause), "{text}");
     }
     let server = &federation.servers[0];
-    ensure!(
-        inspect::metric(server.metrics, "sealane_federation_post_quantum_refusals_total", &[]).await? > 0
-    );
+    wait_until_counted(server.metrics, "sealane_federation_post_quantum_refusals_total", &[]).await?;
 
     let kubelet = TlsClientConfig::new(PostQuantumMode::Off, None, Arc::new(AcceptAnySvid), &[]).preferred();
     let stream = TcpStream::connect(server.status).await?;
