@@ -11,14 +11,15 @@ use std::net::Ipv4Addr;
 /// The cluster IP of `shop/cart`. Nothing listens on it, so only the sidecar can take a connection.
 const CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 50);
 
-/// Gives `shop/cart` a cluster IP, and starts a meshed pod whose sidecar gets the connections to it.
+/// Gives `shop/cart` a cluster IP, and starts a meshed pod whose sidecar gets the connections to it. The Service has the type
+/// `LoadBalancer`, because routes apply to every Service that has a cluster IP.
 pub(crate) async fn start_capturing_caller(
     lab: &LocalLab,
     cluster: &mut LabCluster,
     cluster_ip: Ipv4Addr,
 ) -> Result<()> {
-    cluster
-        .apply("cart", &(manifests::service("shop", "cart", 80) + &format!("  clusterIP: {cluster_ip}\n")))?;
+    let service = manifests::service("shop", "cart", 80).replace("type: ClusterIP", "type: LoadBalancer");
+    cluster.apply("cart", &format!("{service}  clusterIP: {cluster_ip}\n"))?;
     let mut caller = LocalPodSpec::client("caller", "caller", lab.address(8, 100), 15_008).meshed();
     caller.options = vec!["--capture=127.0.0.1:15001".to_owned()];
     cluster.start_pod(caller).await?;

@@ -32,6 +32,15 @@ pub struct ServiceInfo {
     pub external: Option<Box<ExternalFrontends>>,
 }
 
+impl ServiceInfo {
+    /// The primary cluster IP. `NodePort` and `LoadBalancer` Services have one too.
+    #[must_use]
+    pub fn cluster_ip(&self) -> Option<IpAddr> {
+        let is_proxied = !matches!(self.facts.kind, ServiceKind::Headless | ServiceKind::ExternalName);
+        self.cluster_ips.first().copied().filter(|_| is_proxied)
+    }
+}
+
 /// Reduces a Service to the fields that the agent uses, and drops invalid ports, IP families and cluster IPs.
 ///
 /// # Errors

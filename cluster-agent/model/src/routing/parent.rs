@@ -158,32 +158,20 @@ impl<'a> ParentCompiler<'a> {
     /// The parent's ports, or why it cannot be a parent.
     fn ports(&self) -> Result<&'a [Port], RouteCondition> {
         let ParentCompiler { inputs, parent } = *self;
-        let found = match parent.kind {
-            TargetKind::Service => inputs.objects.service(&parent.service).map(|service| {
-                (
-                    service.facts.kind == ServiceKind::ClusterIp && !service.cluster_ips.is_empty(),
-                    &service.facts.ports,
-                )
-            }),
-            TargetKind::Import => {
-                inputs.imports.get(&parent.service).map(|i| (!i.is_headless, &i.ports)).or_else(|| {
-                    // Objects travel also from a cluster that does not import the service itself.
-                    let travels = inputs.objects.of_parent(parent).any(|object| travels_with(object, parent));
-                    inputs
-                        .exports
-                        .get(&parent.service)
-                        .filter(|_| travels)
-                        .map(|e| (!e.is_headless, &e.ports))
-                })
-            }
-        };
-        match found {
-            Some((true, ports)) => Ok(ports),
-            Some((false, _)) => {
-                Err(RouteReason::UnsupportedValue.rejected(format!("{parent} has no cluster IP")))
-            }
-            None => Err(RouteReason::NoMatchingParent.rejected(format!("{parent} does not exist"))),
+        let missing = || RouteReason::NoMatchingParent.rejected(format!("{parent} does not exist"));
+        let reject = |kind| RouteReason::UnsupportedValue.rejected(no_cluster_ip_message(parent, kind));
+        if parent.kind == TargetKind::Service {
+            let service = inputs.objects.service(&parent.service).ok_or_else(missing)?;
+            service.cluster_ip().ok_or_else(|| reject(service.facts.kind))?;
+            return Ok(&service.facts.ports);
         }
+        let import = inputs.imports.get(&parent.service).map(|i| (i.is_headless, &i.ports)).or_else(|| {
+            // Objects travel also from a cluster that does not import the service itself.
+            let travels = inputs.objects.of_parent(parent).any(|object| travels_with(object, parent));
+            inputs.exports.get(&parent.service).filter(|_| travels).map(|e| (e.is_headless, &e.ports))
+        });
+        let (is_headless, ports) = import.ok_or_else(missing)?;
+        if is_headless { Err(reject(ServiceKind::Headless)) } else { Ok(ports) }
     }
 
     /// Like [`Self::ports`], for a TrafficPolicy. An ingress needs no cluster IP to apply that of its backend.
@@ -375,8 +363,8 @@ impl<'a> ParentCompiler<'a> {
             return self.resolve_import(backend, port, None);
         }
         let service = inputs.objects.service(&backend.service).ok_or_else(|| not_found(backend))?;
-        let ip = service.cluster_ips.first().filter(|_| service.facts.kind == ServiceKind::ClusterIp);
-        let address = SocketAddr::new(*ip.ok_or_else(|| no_cluster_ip(backend))?, port);
+        let ip = service.cluster_ip().ok_or_else(|| no_cluster_ip(backend, service.facts.kind))?;
+        let address = SocketAddr::new(ip, port);
         check_port(backend, &service.facts.ports, port)?;
         Ok(Backend::Local { service: backend.service.clone(), address })
     }
@@ -389,7 +377,7 @@ impl<'a> ParentCompiler<'a> {
     ) -> Result<Backend, RouteCondition> {
         let import = self.inputs.imports.get(&backend.service).ok_or_else(|| not_found(backend))?;
         if import.is_headless {
-            return Err(no_cluster_ip(backend));
+            return Err(no_cluster_ip(backend, ServiceKind::Headless));
         }
         check_port(backend, &import.ports, port)?;
         Ok(Backend::Import { service: backend.service.clone(), port, cluster: from.cloned() })
@@ -462,6 +450,16 @@ fn not_found(backend: &Target) -> RouteCondition {
     RouteReason::BackendNotFound.unresolved(format!("{backend} does not exist"))
 }
 
-fn no_cluster_ip(backend: &Target) -> RouteCondition {
-    RouteReason::InvalidKind.unresolved(format!("{backend} has no cluster IP"))
+fn no_cluster_ip(backend: &Target, kind: ServiceKind) -> RouteCondition {
+    RouteReason::InvalidKind.unresolved(no_cluster_ip_message(backend, kind))
+}
+
+fn no_cluster_ip_message(target: &Target, kind: ServiceKind) -> String {
+    let remedy = match kind {
+        ServiceKind::Headless => " because it is headless: use a Service that has one",
+        ServiceKind::ExternalName => " because its type is ExternalName: use a Service that has one",
+        // Only in manifests: an API server allocates the address.
+        _ => ": set its spec.clusterIP, or export it and use its ServiceImport",
+    };
+    format!("{target} has no cluster IP{remedy}")
 }

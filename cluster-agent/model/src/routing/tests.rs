@@ -123,7 +123,11 @@ impl Cluster {
     }
 
     fn service(&mut self, key: &str, cluster_ip: &str) {
-        let spec = json!({"clusterIP": cluster_ip, "ports": [{"name": "http", "port": 80}]});
+        self.service_of_type(key, "ClusterIP", cluster_ip);
+    }
+
+    fn service_of_type(&mut self, key: &str, type_: &str, cluster_ip: &str) {
+        let spec = json!({"type": type_, "clusterIP": cluster_ip, "ports": [{"name": "http", "port": 80}]});
         let object = from_value(json!({"metadata": metadata(key), "spec": spec})).unwrap();
         let (key, service) = service::reduce(object, &mut FieldErrors::new()).unwrap();
         self.put(IndexedObject::Service(key, service));

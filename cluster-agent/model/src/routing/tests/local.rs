@@ -30,6 +30,36 @@ fn conditions_follow_the_parent_and_the_backends() {
 }
 
 #[test]
+fn every_service_with_a_cluster_ip_can_be_a_parent_and_a_backend() {
+    for type_ in ["ClusterIP", "NodePort", "LoadBalancer"] {
+        let mut cluster = Cluster::new();
+        cluster.service_of_type("shop/cart", type_, "10.96.0.1");
+        cluster.service_of_type("shop/v1", type_, "10.96.0.2");
+        let route = cluster.route("shop/r", CART, &["Service shop/v1"]);
+        let policy = cluster.put_object("shop/p", &policy_spec(CART, json!({"retries": {}})), "cluster");
+        assert_eq!([cluster.problems(&route), cluster.problems(&policy)].concat(), [""; 0], "{type_}");
+        assert_eq!(cluster.backends(CART, "web"), "Service shop/v1:80", "{type_}");
+    }
+}
+
+#[test]
+fn a_service_without_a_cluster_ip_is_reported_with_a_remedy() {
+    for (type_, cluster_ip, remedy) in [
+        ("ClusterIP", "None", "because it is headless: use a Service that has one"),
+        ("ExternalName", "", "because its type is ExternalName: use a Service that has one"),
+        ("ClusterIP", "", "set its spec.clusterIP, or export it and use its ServiceImport"),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.service_of_type("shop/cart", type_, cluster_ip);
+        let route = cluster.route("shop/r", CART, &[CART]);
+        let statuses = cluster.common.routes.statuses(&route);
+        let problems = statuses.iter().flat_map(|status| &status.conditions).filter(|c| c.is_problem());
+        let has_remedy: Vec<bool> = problems.map(|problem| problem.message.ends_with(remedy)).collect();
+        assert_eq!(has_remedy, [true, true], "{statuses:?}");
+    }
+}
+
+#[test]
 fn a_tenant_steers_only_its_own_callers() {
     let mut cluster = shop();
     cluster.route("shop/r", CART, &["Service shop/v1"]);
