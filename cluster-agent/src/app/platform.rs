@@ -1,6 +1,5 @@
 //! The platform that the agent runs on: manifest directories or a Kubernetes cluster.
 
-use super::lease_holder;
 use super::tasks::TaskSupervisor;
 use crate::args::SourceConfig;
 use crate::health::gateways::{
@@ -14,7 +13,6 @@ use sealane_agent_identity::enroll::JoinCredential;
 use sealane_agent_identity::key_store::{AgentKeyStore, SecretKeyStore};
 use sealane_agent_identity::state_dir::{ApiServerAccess, StateDir, StateError};
 use sealane_agent_ingress::inputs::{IngressNamespaces, IngressOptions};
-use sealane_agent_k8s::leader_election::{self, LeaderElector, Leadership, LeaseStatus, ReplicaRole};
 use sealane_agent_k8s::{AgentEventRecorder, Kubernetes, RelistSignal, TokenReviewClient};
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_sink::files::OutputWriter;
@@ -27,9 +25,8 @@ use sealane_runtime::backoff::Backoff;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 /// The platform where the agent reads the cluster's objects and writes its imports.
 pub(super) enum AgentPlatform {
@@ -164,38 +161,6 @@ impl AgentPlatform {
             AgentPlatform::Files { .. } => ObjectSource::Manifests,
             AgentPlatform::Kubernetes { client, .. } => ObjectSource::ApiServer(client.clone()),
         }
-    }
-
-    /// Joins the leader election; outside Kubernetes this process is always the leader. `writers` tracks the tasks that
-    /// write under the Lease.
-    pub(super) fn leadership(
-        &self,
-        tasks: &TaskSupervisor,
-        writers: &TaskTracker,
-        (state, lease_status): (&StateDir, watch::Sender<Option<LeaseStatus>>),
-        stop: &CancellationToken,
-    ) -> Result<Leadership, StateError> {
-        let AgentPlatform::Kubernetes { client, args, restored } = self else {
-            return Ok(Leadership::single_replica());
-        };
-        let role = watch::Sender::new(ReplicaRole::Follower);
-        let leadership = Leadership::new(role.subscribe());
-        // The Lease holder name is unique per process: a force-deleted pod may still run on an unreachable node.
-        let name = lease_holder::take(state, &args.replica)?;
-        let keeper = LeaderElector {
-            name,
-            role,
-            status: lease_status,
-            writers: writers.clone(),
-            relist: restored.clone(),
-        };
-        tasks.spawn(leader_election::run_leader_election(
-            client.clone(),
-            args.namespace.clone(),
-            keeper,
-            stop.clone(),
-        ));
-        Ok(leadership)
     }
 
     /// The recorder for Events about the agent itself; `None` outside Kubernetes.

@@ -1,333 +1,86 @@
-//! Turns source events into the cluster's catalog.
+//! The source: reads the cluster's objects into the index, and derives the catalog from them.
 
-use super::node_outage::{OutageDetector, OutagePhase};
+mod announced_pods;
+mod catalog_builder;
+mod config_history;
+mod node_outage;
+
+use super::agent::Agent;
+use super::platform::AgentPlatform;
 use crate::health::gateways::PodInfoPublisher;
 use crate::proxy_api::local_calls::SubscriptionRegistry;
+use catalog_builder::{SourcePublishers, run_catalog_builder};
+use sealane_agent_identity::state_dir::StateError;
 use sealane_agent_inject::RootNamespaces;
-use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
-use sealane_agent_model::config_journal::ConfigJournal;
-use sealane_agent_model::index::{AffectedKeys, ClusterIndex, IngressVersions, MeshChanges};
-use sealane_agent_source::kubernetes::PODS_RESOURCE;
-use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
-use sealane_core::name::PodKey;
-use sealane_core::time::Millis;
-use sealane_runtime::watch_ext;
-use sealane_trust::clock;
-use std::sync::{Arc, PoisonError, RwLock};
+use sealane_agent_model::catalog::LocalCatalog;
+use sealane_agent_model::index::{ClusterIndex, IngressVersions};
+use sealane_agent_source::{EVENT_QUEUE_CAPACITY, SourceStatusPublisher};
+use std::sync::{Arc, RwLock};
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
-/// What the catalog builder publishes besides the catalog.
-#[derive(Default)]
-pub(super) struct SourcePublishers {
-    pub(super) findings: SourceStatusPublisher,
+pub(super) struct Source {
+    index: Arc<RwLock<ClusterIndex>>,
+    catalog: watch::Sender<Option<Arc<LocalCatalog>>>,
+    publishers: SourcePublishers,
+}
+
+pub(super) struct SourceHandle {
+    pub(super) index: Arc<RwLock<ClusterIndex>>,
+    /// `None` until the initial sync.
+    pub(super) catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
+    /// Signals the changes of the index that concern Gateways.
+    pub(super) ingress_versions: watch::Receiver<IngressVersions>,
+    /// The sync state and the invalid objects. The route status adds invalid routes.
+    pub(super) status: SourceStatusPublisher,
+    /// Pod and node information for the gateways and their probes.
     pub(super) cluster_watches: PodInfoPublisher,
+    /// The addresses that meshed sidecars subscribe to.
     pub(super) subscriptions: SubscriptionRegistry,
-    pub(super) journal: watch::Sender<ConfigJournal>,
-    pub(super) ingress: watch::Sender<IngressVersions>,
+    /// The namespaces that need a ConfigMap with the cluster's roots.
     pub(super) root_namespaces: RootNamespaces,
 }
 
-/// Applies source events to the index and the catalog. `pod` is the pod of this process.
-pub(super) async fn run_catalog_builder(
-    mut events: mpsc::Receiver<SourceEvent>,
-    (index, pod): (Arc<RwLock<ClusterIndex>>, Option<PodKey>),
-    own: Arc<LocalCluster>,
-    published: watch::Sender<Option<Arc<LocalCatalog>>>,
-    publishers: SourcePublishers,
-    stop: CancellationToken,
-) {
-    let SourcePublishers { findings, cluster_watches, subscriptions, journal, ingress, root_namespaces } =
-        publishers;
-    let (mut catalog, mut sees_pods) = (LocalCatalog::default(), true);
-    let (mut ready, mut api_unreachable, mut outage) = (false, false, OutageDetector::default());
-    loop {
-        let event = tokio::select! {
-            () = stop.cancelled() => return,
-            event = events.recv() => match event {
-                Some(event) => Some(event),
-                None => return,
-            },
-            () = outage.expired() => None,
+impl Source {
+    pub(super) fn new(agent: &Agent, platform: &AgentPlatform) -> (Self, SourceHandle) {
+        let mut index = platform
+            .pod()
+            .map_or_else(ClusterIndex::default, |pod| ClusterIndex::with_system_namespace(pod.namespace));
+        if !agent.own.on_kubernetes {
+            announced_pods::restore(&mut index, &agent.state.announced_pods());
+        }
+        let mut publishers = SourcePublishers::default();
+        publishers.cluster_watches.system_workloads = platform.system_workloads();
+        publishers.root_namespaces.is_injecting = agent.args.inject.inject_listen.is_some();
+        let (index, catalog) = (Arc::new(RwLock::new(index)), watch::Sender::default());
+        let handle = SourceHandle {
+            index: index.clone(),
+            catalog: catalog.subscribe(),
+            ingress_versions: publishers.ingress.subscribe(),
+            status: publishers.findings.clone(),
+            cluster_watches: publishers.cluster_watches.clone(),
+            subscriptions: publishers.subscriptions.clone(),
+            root_namespaces: publishers.root_namespaces.clone(),
         };
-        let (mut touched, mut first) = (AffectedKeys::default(), false);
-        let mut mesh_changes = MeshChanges::default();
-        let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
-        match event {
-            Some(SourceEvent::Changed(changes)) if ready => {
-                for change in changes {
-                    let key = change.key();
-                    root_namespaces.observe(&index, &change);
-                    touched.merge(index.apply_tracked(change, &mut mesh_changes));
-                    journal.send_if_modified(|journal| journal.observe(&index, &key, clock::now()));
-                }
-            }
-            // No sidecar gets a configuration before the initial sync, so there is nothing to invalidate.
-            Some(SourceEvent::Changed(changes)) => {
-                changes.into_iter().for_each(|change| touched.merge(index.apply(change)));
-            }
-            Some(SourceEvent::Ready) => {
-                (ready, first) = (true, true);
-                journal.send_modify(|journal| journal.resync(&index, clock::now()));
-                index.prune_announced_pods(&mut mesh_changes);
-            }
-            Some(SourceEvent::Problems(problems)) => {
-                findings.problems(problems);
-                touched.merge(index.set_service_errors(findings.errors().borrow().services.clone()));
-            }
-            Some(SourceEvent::Unavailable(failures)) => {
-                sees_pods = !failures.contains_key(PODS_RESOURCE);
-                findings.unavailable(failures);
-            }
-            Some(SourceEvent::EndpointWatchDown(now)) => api_unreachable = now,
-            Some(SourceEvent::IngressSync(sync)) => index.ingress.set_sync(sync),
-            Some(SourceEvent::Unlisted(kinds)) => {
-                index.set_egress_unlisted(kinds.egress_policies, &mut mesh_changes);
-                findings.unlisted(kinds);
-            }
-            None => {}
+        (Source { index, catalog, publishers }, handle)
+    }
+
+    pub(super) fn start(&self, agent: &Agent, platform: &AgentPlatform) -> Result<(), StateError> {
+        let Agent { tasks, stop, state, .. } = agent;
+        if !agent.own.on_kubernetes {
+            let (path, changes) = (state.announced_pods(), self.publishers.subscriptions.announcements());
+            tasks.spawn(announced_pods::persist(self.index.clone(), path, changes, stop.clone()));
         }
-        if ready {
-            let silent = pod.as_ref().and_then(|pod| index.unreachable_since(pod));
-            let phase = outage.observe(api_unreachable, silent.is_some(), tokio::time::Instant::now());
-            let affected = apply_outage_phase(&mut index, phase, silent);
-            index.mark_cluster_ips(&affected.services, &mut mesh_changes);
-            touched.merge(affected);
-            if !own.on_kubernetes {
-                subscriptions.announce_created_pods(&mut index, &mut mesh_changes);
-            }
-            index.track_route_backends(&mesh_changes);
-            subscriptions.publish(&index, mesh_changes);
-            watch_ext::send_if_changed(&ingress, index.ingress.versions());
-        }
-        let changed = catalog.update(&index, &own, &touched);
-        findings.exports(&catalog.errors);
-        if ready {
-            cluster_watches.publish(&index, sees_pods);
-        }
-        if ready && (changed || first) {
-            published.send_replace(Some(Arc::new(catalog.clone())));
-        }
-        if first {
-            findings.ready();
-            let (exports, namespaces) = (catalog.shards.len(), catalog.interest.len());
-            tracing::info!(exports, namespaces, "cluster read");
-        }
-    }
-}
-
-/// Tells the index which endpoints to keep ready. `own_node_marked` is when the agent's node was marked unreachable.
-fn apply_outage_phase(
-    index: &mut ClusterIndex,
-    phase: Option<OutagePhase>,
-    own_node_marked: Option<Millis>,
-) -> AffectedKeys {
-    match phase {
-        Some(OutagePhase::GracePeriod) => index.retain_all_nodes(own_node_marked.unwrap_or_else(clock::now)),
-        Some(OutagePhase::KubeletRecovery) => index.retain_marked_nodes(),
-        Some(OutagePhase::SliceRecovery) => log_withdrawal(index.retain_recovered_nodes()),
-        None => log_withdrawal(index.end_outage()),
-    }
-}
-
-/// Logs how many services lose endpoints that were kept ready during an outage.
-fn log_withdrawal(affected: AffectedKeys) -> AffectedKeys {
-    if !affected.services.is_empty() {
-        let services = affected.services.len();
-        tracing::warn!(
-            services,
-            "some nodes or EndpointSlices did not recover after an outage: treating their endpoints as not ready"
-        );
-    }
-    affected
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use sealane_agent_model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
-    use sealane_agent_model::index::{IndexChange, IndexedObject, NodeInfo, PodInfo};
-    use sealane_core::model::service::ServiceKind;
-    use std::time::Duration;
-
-    /// The node of the service's only pod.
-    const POD_NODE: &str = "n1";
-    /// The agent's node, in tests where it differs from [`POD_NODE`].
-    const AGENT_NODE: &str = "n2";
-
-    /// A test cluster that exports `shop/web`.
-    struct CatalogFixture {
-        source: mpsc::Sender<SourceEvent>,
-        catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
-    }
-
-    impl CatalogFixture {
-        async fn start(agent_node: &str) -> Self {
-            let (source, events) = mpsc::channel(8);
-            let published = watch::Sender::new(None);
-            let catalog = published.subscribe();
-            let IndexedObject::Pod(web, info) = pod(None) else { unreachable!() };
-            let agent = PodKey { name: "agent".into(), ..web };
-            let info = PodInfo { node: Some(agent_node.into()), ips: Vec::new(), ..info };
-            let at = (Arc::default(), Some(agent.clone()));
-            let stop = CancellationToken::new();
-            let publishers = SourcePublishers::default();
-            tokio::spawn(run_catalog_builder(events, at, Arc::new(own()), published, publishers, stop));
-            let parts = [facts(ServiceKind::ClusterIp), export(), pod(None), served(true)];
-            let this = CatalogFixture { source, catalog };
-            this.send(SourceEvent::Changed(parts.map(IndexChange::Put).to_vec())).await;
-            this.put(IndexedObject::Pod(agent, info)).await;
-            this.put(reachable(POD_NODE)).await;
-            this.put(reachable(agent_node)).await;
-            this.send(SourceEvent::Ready).await;
-            this
-        }
-
-        /// Starts with the agent on [`AGENT_NODE`], and returns at the end of an API server outage.
-        async fn after_api_outage(seconds: u64) -> Self {
-            let this = Self::start(AGENT_NODE).await;
-            this.api_outage(seconds).await;
-            this
-        }
-
-        async fn api_outage(&self, seconds: u64) {
-            self.send(SourceEvent::EndpointWatchDown(true)).await;
-            advance(seconds).await;
-            self.send(SourceEvent::EndpointWatchDown(false)).await;
-        }
-
-        async fn send(&self, event: SourceEvent) {
-            self.source.send(event).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-
-        async fn put(&self, part: IndexedObject) {
-            self.send(SourceEvent::Changed(vec![IndexChange::Put(part)])).await;
-        }
-
-        /// Whether the exported endpoint is ready.
-        fn is_ready(&self) -> bool {
-            let catalog = self.catalog.borrow().clone().unwrap();
-            catalog.shards[&key()].endpoints().all(|endpoint| endpoint.ready)
-        }
-    }
-
-    fn served(ready: bool) -> IndexedObject {
-        let mut endpoint = endpoint("10.1.0.1", Some("web-0"));
-        endpoint.ready = ready;
-        slice(vec![endpoint])
-    }
-
-    fn reachable(node: &str) -> IndexedObject {
-        IndexedObject::Node(node.to_owned(), NodeInfo::default())
-    }
-
-    fn unreachable(node: &str) -> IndexedObject {
-        let info = NodeInfo { unreachable_since: Some(clock::now()), ..NodeInfo::default() };
-        IndexedObject::Node(node.to_owned(), info)
-    }
-
-    async fn advance(seconds: u64) {
-        tokio::time::sleep(Duration::from_secs(seconds)).await;
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn unreachable_node_keeps_endpoints_for_grace_period_after_outage() {
-        // Both outages end just before a multiple of their grace period, which must not shorten it.
-        let fixture = CatalogFixture::after_api_outage(299).await;
-        advance(10).await;
-        // The endpoint stays ready even if its not-ready event arrives before the node's unreachable event.
-        fixture.put(served(false)).await;
-        assert!(fixture.is_ready());
-        fixture.put(unreachable(POD_NODE)).await;
-        fixture.put(unreachable(AGENT_NODE)).await;
-        advance(599).await;
-        assert!(fixture.is_ready(), "the agent's node is marked too, and the agent runs");
-        fixture.put(reachable(AGENT_NODE)).await;
-        advance(59).await;
-        assert!(fixture.is_ready(), "the other node may still report");
-        advance(2).await;
-        assert!(!fixture.is_ready(), "the other node is dead");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn recovered_node_keeps_endpoints_until_slice_controller_had_time_to_retry() {
-        let fixture = CatalogFixture::start(POD_NODE).await;
-        fixture.api_outage(60).await;
-        fixture.put(unreachable(POD_NODE)).await;
-        fixture.put(served(false)).await;
-        fixture.put(reachable(POD_NODE)).await;
-        advance(130).await;
-        assert!(fixture.is_ready(), "the kubelet's watch of pods may be in backoff");
-        advance(1000).await;
-        assert!(fixture.is_ready(), "the EndpointSlice controller may be in backoff");
-        advance(131).await;
-        assert!(!fixture.is_ready(), "the slice counts again after the timeout");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn marked_node_keeps_endpoints_until_its_kubelet_had_time_to_reconnect() {
-        for agent_node_is_marked in [true, false] {
-            let fixture = CatalogFixture::after_api_outage(60).await;
-            fixture.put(unreachable(POD_NODE)).await;
-            if agent_node_is_marked {
-                fixture.put(unreachable(AGENT_NODE)).await;
-                fixture.put(reachable(AGENT_NODE)).await;
-            }
-            fixture.put(served(false)).await;
-            advance(131).await;
-            assert!(fixture.is_ready(), "the kubelet's watch of its node may be in backoff");
-            advance(5).await;
-            assert!(!fixture.is_ready(), "the node is dead");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn late_slice_update_and_second_outage_keep_endpoints_of_recovered_node() {
-        let fixture = CatalogFixture::after_api_outage(60).await;
-        fixture.put(unreachable(POD_NODE)).await;
-        fixture.put(reachable(POD_NODE)).await;
-        advance(120).await;
-        fixture.put(served(false)).await;
-        assert!(fixture.is_ready(), "the EndpointSlice controller saw the mark late");
-        fixture.api_outage(1).await;
-        assert!(fixture.is_ready());
-        advance(200).await;
-        assert!(fixture.is_ready());
-        fixture.put(unreachable(POD_NODE)).await;
-        assert!(!fixture.is_ready(), "the node died afterwards");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn endpoints_are_kept_if_node_watch_missed_the_mark() {
-        let fixture = CatalogFixture::after_api_outage(60).await;
-        fixture.put(served(false)).await;
-        advance(200).await;
-        assert!(fixture.is_ready());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn node_marked_after_grace_period_loses_endpoints_at_once() {
-        let fixture = CatalogFixture::after_api_outage(60).await;
-        advance(16).await;
-        fixture.put(unreachable(POD_NODE)).await;
-        fixture.put(served(false)).await;
-        assert!(!fixture.is_ready());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn endpoints_follow_slices_without_an_outage() {
-        let fixture = CatalogFixture::start(POD_NODE).await;
-        fixture.put(served(false)).await;
-        assert!(!fixture.is_ready());
-        fixture.put(served(true)).await;
-        fixture
-            .put(IndexedObject::Node(
-                "other".to_owned(),
-                NodeInfo { unreachable_since: Some(Millis(1)), ..NodeInfo::default() },
-            ))
-            .await;
-        fixture.put(served(false)).await;
-        assert!(!fixture.is_ready(), "another node is silent, not that of the agent");
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let ingress = platform.ingress_options(agent.args.ingress_namespaces.clone());
+        platform.spawn_source(tasks, state, ingress, sender)?;
+        tasks.spawn(run_catalog_builder(
+            events,
+            (self.index.clone(), platform.pod()),
+            agent.own.clone(),
+            self.catalog.clone(),
+            self.publishers.clone(),
+            stop.clone(),
+        ));
+        Ok(())
     }
 }

@@ -1,6 +1,8 @@
 //! Turns the cluster's ForeignMeshes and ForeignServices into configuration for the proxies, and into reports.
 
-use super::Agent;
+use super::ProxyConfig;
+use crate::app::agent::Agent;
+use crate::app::handles::Handles;
 use crate::connection_stats::ProxyStatsCollector;
 use crate::foreign_bundles::BundleFollower;
 use sealane_agent_identity::federation_client::FederationClient;
@@ -41,20 +43,19 @@ pub(super) struct ForeignMeshController {
 }
 
 impl ForeignMeshController {
-    pub(super) fn new(agent: &Agent, leadership: Leadership) -> Self {
-        let channels = &agent.channels;
+    pub(super) fn new(config: &ProxyConfig, agent: &Agent, handles: &Handles) -> Self {
         ForeignMeshController {
             own: agent.own.clone(),
             federation: agent.store.clone(),
-            leadership,
+            leadership: handles.election.leadership.clone(),
             bundles: BundleFollower::new(agent.key_store.clone()),
-            roots: channels.roots.subscribe(),
-            cached_view: channels.cached_view.subscribe(),
-            catalog: channels.catalog.subscribe(),
-            service_errors: channels.service_errors.subscribe(),
-            config: channels.foreign.clone(),
-            statuses: channels.foreign_statuses.clone(),
-            summaries: channels.connection_stats.clone(),
+            roots: handles.roots.published.clone(),
+            cached_view: handles.uplink.cached_view.clone(),
+            catalog: handles.source.catalog.clone(),
+            service_errors: handles.sinks.service_errors.clone(),
+            config: config.foreign.clone(),
+            statuses: config.foreign_statuses.clone(),
+            summaries: handles.proxies.connection_stats.clone(),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Loads, saves and reports the journal of changes to routes and policies.
 
-use super::Agent;
-use super::tasks::TaskSupervisor;
+use super::Source;
+use crate::app::agent::Agent;
+use crate::app::handles::Handles;
 use crate::uplink::ConfigChangeReporter;
 use anyhow::ensure;
-use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::config_journal::ConfigJournal;
 use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::watch_ext;
@@ -24,26 +24,22 @@ struct JournalFile {
     journal: ConfigJournal,
 }
 
-impl Agent {
+impl Source {
     /// Call this before the source starts, which compares the cluster with the loaded journal.
-    pub(super) fn spawn_config_history(
-        &self,
-        tasks: &TaskSupervisor,
-        stop: &CancellationToken,
-        leadership: &Leadership,
-    ) {
-        let (journal, path) = (&self.channels.config_journal, self.state.config_journal());
+    pub(in crate::app) fn start_config_history(&self, agent: &Agent, handles: &Handles) {
+        let Agent { tasks, stop, .. } = agent;
+        let (journal, path) = (&self.publishers.journal, agent.state.config_journal());
         journal.send_replace(load(&path).unwrap_or_else(|error| {
             tracing::warn!(file = %path.display(), %error, "cannot read the journal of routes and policies: starting a new one");
             ConfigJournal::default()
         }));
         tasks.spawn(persist(journal.subscribe(), path, stop.clone()));
         let reporter = ConfigChangeReporter {
-            store: self.store.clone(),
-            leadership: leadership.clone(),
-            catalog: self.channels.catalog.subscribe(),
+            store: agent.store.clone(),
+            leadership: handles.election.leadership.clone(),
+            catalog: self.catalog.subscribe(),
             journal: journal.subscribe(),
-            sharing: self.args.telemetry.config_sharing(),
+            sharing: agent.args.telemetry.config_sharing(),
         };
         tasks.spawn(reporter.run(stop.clone()));
     }

@@ -1,27 +1,27 @@
 //! Translates the Gateways after each change. Every replica does, because each serves proxies.
 
-use super::Agent;
-use super::tasks::TaskSupervisor;
-use sealane_agent_ingress::inputs::IngressOptions;
-use sealane_agent_model::index::ClusterIndex;
+use super::ProxyConfig;
+use crate::app::agent::Agent;
+use crate::app::handles::Handles;
+use crate::app::platform::AgentPlatform;
 use sealane_agent_model::ingress::IngressStateBuilder;
 use sealane_runtime::watch_ext::next_change;
-use std::sync::{Arc, PoisonError, RwLock};
-use tokio_util::sync::CancellationToken;
+use std::sync::PoisonError;
 
-impl Agent {
-    pub(super) fn spawn_ingress_translation(
+impl ProxyConfig {
+    /// Does nothing if the agent runs no Gateways.
+    pub(in crate::app) fn start_ingress_translation(
         &self,
-        tasks: &TaskSupervisor,
-        stop: &CancellationToken,
-        index: Arc<RwLock<ClusterIndex>>,
-        options: IngressOptions,
+        agent: &Agent,
+        handles: &Handles,
+        platform: &AgentPlatform,
     ) {
-        let (mut common, mut versions) =
-            (self.channels.common.subscribe(), self.channels.ingress_versions.subscribe());
-        let (published, stop) = (self.channels.ingress.clone(), stop.clone());
+        let Some(options) = platform.ingress_options(agent.args.ingress_namespaces.clone()) else { return };
+        let (mut common, mut versions) = (self.common.subscribe(), handles.source.ingress_versions.clone());
+        let (index, published, stop) =
+            (handles.source.index.clone(), self.ingress.clone(), agent.stop.clone());
         let mut builder = IngressStateBuilder::new(options);
-        tasks.spawn(async move {
+        agent.tasks.spawn(async move {
             loop {
                 // The shared configuration exists only once the cluster's Services and its imports are known.
                 let config = common.borrow_and_update().clone();

@@ -4,7 +4,9 @@ use sealane_agent_model::proxy_config::AssignedAddresses;
 use sealane_agent_model::proxy_config::testing::{catalog, direct, held, import, name, own};
 use sealane_agent_sink::kubernetes::ImportAddresses;
 use sealane_core::model::service::Tier;
+use sealane_core::name::ServiceKey;
 use sealane_core::view::ViewItem;
+use std::collections::BTreeMap;
 
 type SharedConfigReceiver = watch::Receiver<Option<Arc<SharedProxyConfig>>>;
 

@@ -1,15 +1,14 @@
 //! Joins the compiled routes with what the proxies and the servers support, for the sinks and for `sealane status`.
 
-use super::channels::AgentChannels;
-use crate::config_findings::watch_policies;
+use super::ProxyConfig;
+use crate::app::agent::Agent;
+use crate::app::handles::Handles;
 use crate::connection_stats::ProxyStatsCollector;
-use crate::ingress_findings::watch_gateways;
 use crate::uplink::CatalogStreamState;
 use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::{ProxyNames, RouteStatuses, RouteSupport};
 use sealane_agent_model::view::CachedView;
-use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
@@ -40,19 +39,19 @@ pub(super) struct RouteStatusBuilder {
 }
 
 impl RouteStatusBuilder {
-    pub(super) fn new(channels: &AgentChannels, awaits_ingress: bool) -> Self {
+    pub(super) fn new(config: &ProxyConfig, agent: &Agent, handles: &Handles) -> Self {
         RouteStatusBuilder {
-            common: channels.common.subscribe(),
-            ingress: channels.ingress.subscribe(),
-            awaits_ingress,
-            cached_view: channels.cached_view.subscribe(),
-            catalog_stream: channels.catalog_stream.stream(),
-            proxies: channels.proxies.subscribe(),
-            other_proxies: channels.other_replica_proxies.subscribe(),
-            importers: channels.importer_coverage.subscribe(),
-            summaries: channels.connection_stats.clone(),
-            statuses: channels.route_statuses.clone(),
-            problems: channels.source_status.clone(),
+            common: config.common.subscribe(),
+            ingress: config.ingress.subscribe(),
+            awaits_ingress: !agent.own.on_kubernetes,
+            cached_view: handles.uplink.cached_view.clone(),
+            catalog_stream: handles.uplink.catalog_stream.clone(),
+            proxies: handles.proxies.registry.subscribe(),
+            other_proxies: handles.proxies.of_other_replicas.clone(),
+            importers: handles.uplink.importer_coverage.clone(),
+            summaries: handles.proxies.connection_stats.clone(),
+            statuses: config.route_statuses.clone(),
+            problems: handles.source.status.clone(),
         }
     }
 
@@ -129,27 +128,4 @@ impl RouteStatusBuilder {
                 .collect(),
         }
     }
-}
-
-/// Keeps the findings about Gateways in the summaries up to date.
-pub(super) fn report_ingress_findings(
-    channels: &AgentChannels,
-    stop: CancellationToken,
-) -> impl Future<Output = ()> + use<> {
-    let summaries = channels.connection_stats.clone();
-    let publish = move |findings| summaries.set_ingress_findings(findings);
-    let watching = watch_gateways(channels.ingress.subscribe(), channels.proxies.subscribe(), publish);
-    async move {
-        stop.run_until_cancelled(watching).await;
-    }
-}
-
-/// Keeps the findings about AccessPolicies in the summaries up to date.
-pub(super) async fn report_access_findings(
-    inputs: PolicyStatusInputs,
-    summaries: ProxyStatsCollector,
-    stop: CancellationToken,
-) {
-    stop.run_until_cancelled(watch_policies(inputs, |findings| summaries.set_access_findings(findings)))
-        .await;
 }

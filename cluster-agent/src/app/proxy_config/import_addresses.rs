@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The source of the virtual IP addresses of imports.
-pub(super) enum AddressSource {
+pub(in crate::app) enum AddressSource {
     /// Import addresses come from the agent's own IP range. The channel reports which imports have no address, and why.
     LocalRange(AddressAllocator, watch::Sender<Arc<BTreeMap<ServiceKey, String>>>),
     /// Import addresses come from the API server. Holds the channel on which the sink publishes them, and the last values
@@ -21,7 +21,7 @@ pub(super) enum AddressSource {
 
 impl AddressSource {
     /// Creates a source that takes import addresses from the API server's assignments.
-    pub(super) fn cluster(receiver: watch::Receiver<ImportAddresses>) -> Self {
+    pub(in crate::app) fn cluster(receiver: watch::Receiver<ImportAddresses>) -> Self {
         AddressSource::ApiServer(receiver, ImportAddresses::new())
     }
 
