@@ -4,8 +4,8 @@
 //!
 //! `files` writes the desired state as YAML files. `kubernetes` reconciles it as Kubernetes objects: `kubernetes::plan`
 //! decides, and `kubernetes::reconciler` is the loop. `kubernetes::ingress` creates the ServiceAccount, Deployment and
-//! Service of each Gateway. `kubernetes::status_writer` writes the status of routes and Gateways, which other controllers
-//! write too.
+//! Service of each Gateway. `kubernetes::status_writer` writes the status of routes, policies, Gateways and foreign
+//! objects.
 
 pub mod files;
 mod ingress_changes;

@@ -1,40 +1,36 @@
-//! Writes the status conditions of AccessPolicies and EgressPolicies, and [`events`] about denied callers.
+//! The conditions of AccessPolicies and EgressPolicies for the status writer, and [`events`] about denied callers.
 //!
-//! The desired conditions are computed by pure code ([`conditions`]). Invariants: only the leader writes, at the resource version
-//! it read; a policy is read only if its conditions differ from the last written ones.
+//! The desired conditions are computed by pure code ([`conditions`]). A policy is read only if they differ from the last
+//! written ones.
 
 mod conditions;
 pub mod events;
 
-use super::api::{SinkRequestError, with_write_timeout};
+use super::status_writer::{StatusPatch, StatusSnapshot, StatusSource, StatusUpdate, run_status_writer};
 use conditions::DesiredPolicyStatus;
 use kube::Client;
-use kube::api::{Api, ApiResource, GroupVersionKind, Patch, PatchParams};
+use kube::api::{ApiResource, GroupVersionKind};
+use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::authorizer_status::authorizer_ready;
 use sealane_agent_model::catalog::LocalCatalog;
-use sealane_agent_model::desired::{Condition, ConditionDraft};
+use sealane_agent_model::desired::ConditionDraft;
 use sealane_agent_model::egress_status::{EgressPolicyStatus, ProxyEgressGaps, egress_statuses};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::token_keys::{KeySetStatuses, keys_ready};
-use sealane_core::labels::MANAGER_NAME;
 use sealane_runtime::watch_ext;
-use sealane_trust::clock;
-use serde::Deserialize;
-use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// The minimum interval between reconciles of policy conditions: proxies report constantly, and each reconcile scans all
 /// pods.
 const MIN_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
-/// Policy conditions are also reconciled after this time without a change, to retry failed writes.
+/// The conditions are also computed after this time, because no signal covers every Service that an authorizer may be.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The inputs for computing the status conditions of AccessPolicies and EgressPolicies.
@@ -114,63 +110,47 @@ enum PolicyKind {
 }
 
 impl PolicyKind {
+    fn name(self) -> &'static str {
+        match self {
+            PolicyKind::Access => "AccessPolicy",
+            PolicyKind::Egress => "EgressPolicy",
+        }
+    }
+
     fn resource(self) -> ApiResource {
-        let (kind, plural) = match self {
-            PolicyKind::Access => ("AccessPolicy", "accesspolicies"),
-            PolicyKind::Egress => ("EgressPolicy", "egresspolicies"),
-        };
-        ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("sealane.dev", "v1alpha1", kind), plural)
+        ApiResource::from_gvk(&GroupVersionKind::gvk("sealane.dev", "v1alpha1", self.name()))
     }
 }
 
 /// Reconciles the conditions until stopped.
 pub async fn run_policy_status_reconciler(
     client: Client,
-    mut inputs: PolicyStatusInputs,
+    inputs: PolicyStatusInputs,
     stop: CancellationToken,
 ) {
-    let (mut written, mut last): (BTreeMap<_, DesiredPolicyStatus>, _) = (BTreeMap::new(), None);
-    let mut last_error = String::new();
-    loop {
-        let term = tokio::select! {
-            () = stop.cancelled() => return,
-            term = inputs.leadership.wait_for_term() => term,
-        };
-        if last.replace(term) != Some(term) {
-            // This is a new leader term, and another replica may have written conditions since the previous one.
-            written.clear();
-        }
-        let wanted = inputs.wanted_of_all_kinds();
-        written.retain(|key, _| wanted.contains_key(key));
-        for (key, wanted) in wanted {
-            if written.get(&key) == Some(&wanted) {
-                continue;
-            }
-            if stop.is_cancelled() || !inputs.leadership.may_write() {
-                break;
-            }
-            let (kind, policy) = &key;
-            let writer = PolicyStatusWriter { client: client.clone(), resource: kind.resource() };
-            let Err(error) = writer.write(policy, &wanted).await else {
-                written.insert(key, wanted);
-                continue;
-            };
-            let error_text = error.to_string();
-            if error_text != last_error {
-                tracing::warn!(kind = writer.resource.kind, %policy, error = error_text, "cannot write the conditions of a policy");
-                last_error = error_text;
-            }
-            if error.status().is_none() {
-                // The API server is unreachable, so skip the remaining policies.
-                break;
-            }
-        }
-        // Start the minimum interval between reconciles now, before waiting, so that a change after an idle period is
-        // handled immediately.
-        let not_before = Instant::now() + MIN_RECONCILE_INTERVAL;
+    let leadership = inputs.leadership.clone();
+    run_status_writer(client, PolicyStatusSource { inputs, idle_since: None }, leadership, stop).await;
+}
+
+struct PolicyStatusSource {
+    inputs: PolicyStatusInputs,
+    /// When the writer began to wait after the last snapshot.
+    idle_since: Option<Instant>,
+}
+
+impl StatusSource for PolicyStatusSource {
+    type Snapshot = PolicySnapshot;
+
+    fn snapshot(&mut self) -> PolicySnapshot {
+        self.idle_since = None;
+        PolicySnapshot(self.inputs.wanted_of_all_kinds())
+    }
+
+    async fn changed(&mut self) {
+        let (since, inputs) = (*self.idle_since.get_or_insert_with(Instant::now), &mut self.inputs);
+        sleep_until(since + MIN_RECONCILE_INTERVAL).await;
         tokio::select! {
-            () = stop.cancelled() => return,
-            () = sleep(RESYNC_INTERVAL) => {}
+            () = sleep_until(since + RESYNC_INTERVAL) => {}
             () = watch_ext::next_change(&mut inputs.catalog) => {}
             () = watch_ext::next_change(&mut inputs.config) => {}
             () = watch_ext::next_change(&mut inputs.pod_changes) => {}
@@ -178,47 +158,27 @@ pub async fn run_policy_status_reconciler(
             () = watch_ext::next_change(&mut inputs.others) => {}
             () = watch_ext::next_change(&mut inputs.key_sets) => {}
         }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = sleep_until(not_before) => {}
-        }
     }
 }
 
-struct PolicyStatusWriter {
-    client: Client,
-    resource: ApiResource,
-}
+#[derive(Default)]
+struct PolicySnapshot(BTreeMap<(PolicyKind, PolicyKey), DesiredPolicyStatus>);
 
-impl PolicyStatusWriter {
-    /// Writes a policy's conditions, if it exists and they differ.
-    async fn write(&self, key: &PolicyKey, wanted: &DesiredPolicyStatus) -> Result<(), SinkRequestError> {
-        let client = self.client.clone();
-        let api: Api<LenientObject> = Api::namespaced_with(client, key.namespace.as_str(), &self.resource);
-        let Some(object) = with_write_timeout(api.get_opt(&key.name)).await? else { return Ok(()) };
-        let before = Vec::<Condition>::deserialize(&object.data["status"]["conditions"]).unwrap_or_default();
-        let stamp = |draft: &ConditionDraft| draft.clone().stamp(&before, wanted.generation, clock::now());
-        let conditions: Vec<Condition> = wanted.drafts.iter().map(stamp).collect();
-        if conditions == before {
-            return Ok(());
-        }
-        let body = json!({
-            "apiVersion": self.resource.api_version,
-            "kind": self.resource.kind,
-            "metadata": {
-                "name": key.name,
-                "namespace": key.namespace.as_str(),
-                "resourceVersion": object.metadata.resource_version,
-            },
-            "status": { "conditions": conditions },
-        });
-        with_write_timeout(api.patch_status(
-            &key.name,
-            &PatchParams::apply(MANAGER_NAME),
-            &Patch::Apply(&body),
-        ))
-        .await?;
-        Ok(())
+impl StatusSnapshot for PolicySnapshot {
+    type Key = (PolicyKind, PolicyKey);
+
+    fn changed_since(&self, before: &Self) -> BTreeSet<Self::Key> {
+        self.0.keys().filter(|key| before.0.get(*key) != self.0.get(*key)).cloned().collect()
+    }
+
+    fn patch(&self, key: &Self::Key) -> Option<StatusPatch<'_>> {
+        let (status, (kind, policy)) = (self.0.get(key)?, key);
+        Some(StatusPatch {
+            kind: kind.name(),
+            api_version: "sealane.dev/v1alpha1",
+            object: ObjectName { namespace: policy.namespace.to_string(), name: policy.name.clone() },
+            update: StatusUpdate::ApplyConditions { generation: status.generation, drafts: &status.drafts },
+        })
     }
 }
 
@@ -229,9 +189,10 @@ mod tests {
     use http::{Method, Request, Response};
     use kube::client::Body;
     use sealane_agent_model::index::policy::KeySource;
-    use serde_json::Value;
+    use serde_json::{Value, json};
     use std::convert::Infallible;
     use tokio::sync::mpsc;
+    use tokio::time::sleep;
 
     #[test]
     fn only_a_policy_with_tokens_has_the_condition_keys_ready() {

@@ -1,6 +1,6 @@
 //! Writes the status of routes and TrafficPolicies.
 
-use super::status_writer::{StatusPatch, StatusSnapshot, run_status_writer};
+use super::status_writer::{StatusPatch, StatusSnapshot, StatusUpdate, run_status_writer};
 use kube::Client;
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_k8s::leader_election::Leadership;
@@ -34,9 +34,11 @@ impl StatusSnapshot for RouteStatuses {
             kind: key.kind.as_str(),
             object: ObjectName { namespace: key.namespace.to_string(), name: key.name.clone() },
             api_version: &stored.api_version,
-            resource_version: &stored.resource_version,
-            stored: &stored.status,
-            desired: self.status(key, &stored.status, clock::now())?,
+            update: StatusUpdate::MergeFields {
+                resource_version: &stored.resource_version,
+                stored: &stored.status,
+                desired: self.status(key, &stored.status, clock::now())?,
+            },
         })
     }
 }

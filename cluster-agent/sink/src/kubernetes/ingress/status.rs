@@ -2,7 +2,7 @@
 
 use super::programmed::WorkloadStatus;
 use crate::ingress_changes::changed_statuses;
-use crate::kubernetes::status_writer::{StatusPatch, StatusSnapshot};
+use crate::kubernetes::status_writer::{StatusPatch, StatusSnapshot, StatusUpdate};
 use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
 use sealane_agent_ingress::output::ObjectStatus;
 use sealane_agent_model::ingress::IngressState;
@@ -57,9 +57,11 @@ impl StatusSnapshot for IngressStatuses {
             kind: kind.as_str(),
             object: name.clone(),
             api_version: &object.api_version,
-            resource_version: &object.resource_version,
-            stored: &object.status,
-            desired,
+            update: StatusUpdate::MergeFields {
+                resource_version: &object.resource_version,
+                stored: &object.status,
+                desired,
+            },
         })
     }
 }
