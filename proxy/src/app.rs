@@ -6,6 +6,7 @@ pub(crate) mod args;
 use crate::config::builder::SnapshotBuilder;
 use crate::config::persist::ConfigStore;
 use crate::config::snapshot::SharedConfig;
+use crate::connections::{ConnectionRegistry, Drain, StatsReporter};
 use crate::context::ProxyContext;
 use crate::control::discovery::DiscoveryClient;
 use crate::control::endpoint_discovery;
@@ -16,7 +17,6 @@ use crate::dns::{Resolver, forwarder};
 use crate::identity::{DelegatedCertCache, IdentityManager, IdentitySources};
 use crate::inbound::capture::{self as inbound_capture, InboundCapture};
 use crate::inbound::revocation;
-use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
 use crate::listen::app_health;
 use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
@@ -28,8 +28,6 @@ use crate::role::{gateway, sidecar};
 use crate::session::memory_budget;
 use crate::supervisor::SupervisorLink;
 use crate::telemetry::capture_check;
-use crate::telemetry::connection_stats::StatsReporter;
-use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::ProxyMetrics;
 use crate::telemetry::sinks::otlp;
 use crate::workload_api;
@@ -280,7 +278,7 @@ impl TrafficListeners {
         if let Some(channel) = context.supervisor.as_ref().and_then(|link| link.workload_api.clone()) {
             background.spawn_listener(
                 args,
-                &context.drain,
+                &context.connections.drain,
                 workload_api::serve_received(Arc::clone(context), channel),
             );
         }
@@ -288,11 +286,15 @@ impl TrafficListeners {
             background.spawn(listeners::sync_listeners(Arc::clone(context)));
         }
         if let Some(listener) = self.capture {
-            background.spawn_listener(args, &context.drain, capture::serve(Arc::clone(context), listener));
+            background.spawn_listener(
+                args,
+                &context.connections.drain,
+                capture::serve(Arc::clone(context), listener),
+            );
             if let Some(trial) = args.test_capture {
                 let test =
                     capture_check::run_capture_test(Arc::clone(&context.metrics), trial, args.node_worker);
-                background.spawn_listener(args, &context.drain, test);
+                background.spawn_listener(args, &context.connections.drain, test);
             }
         }
         let (context, role, limits) = (Arc::clone(context), args.role, limits(args));
@@ -363,14 +365,14 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let mark = socket_mark(&args);
     let resolver = start_resolver(&args, mark, &mut background)?;
     let identity_manager = obtain_identity(&args, mark, &admin_state).await?;
+    let current = SharedConfig::new();
     let context = Arc::new(ProxyContext {
-        current: SharedConfig::new(),
         identity: identity_manager.identity.clone(),
         delegated_certs: (args.role == Role::Gateway).then(|| identity_manager.delegated_certs()),
         exit_certificates: args.exit_certificates.clone(),
-        connections: ConnectionLog::new(Arc::clone(&metrics)),
+        connections: ConnectionRegistry::new(Arc::clone(&metrics), current.policy_changes.clone(), drain),
+        current,
         metrics: Arc::clone(&metrics),
-        drain,
         pipes: PipePool::new(args.max_pipes),
         mark,
         resolver,
@@ -473,7 +475,7 @@ fn discovery_client(
     );
     discovery.set_app_ports(InboundCapture::new(args.capture_inbound, &args.capture_inbound_ports));
     discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context)));
-    discovery.report_drain(context.drain.clone());
+    discovery.report_drain(context.connections.drain.clone());
     discovery.set_requires_mesh(args.mesh);
     discovery.restore();
     discovery

@@ -3,15 +3,14 @@
 use crate::authz::rate_limit::RateLimiterRegistry;
 use crate::authz::token::TokenVerifier;
 use crate::config::snapshot::SharedConfig;
+use crate::connections::ConnectionRegistry;
 use crate::dns::Resolver;
 use crate::identity::DelegatedCertCache;
-use crate::io::drain::Drain;
 use crate::io::preconnect::PreconnectPool;
 use crate::io::splice::PipePool;
 use crate::session::memory_budget::MemoryBudget;
 use crate::session::migration::pending::MigrationRegistry;
 use crate::supervisor::SupervisorLink;
-use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use sealane_trust::tls::TlsIdentity;
 use std::net::SocketAddr;
@@ -29,12 +28,10 @@ pub(crate) struct ProxyContext {
     pub(crate) delegated_certs: Option<Arc<DelegatedCertCache>>,
     /// In a gateway: the directory with the client certificates of its exits.
     pub(crate) exit_certificates: Option<PathBuf>,
-    /// The connection log.
-    pub(crate) connections: Arc<ConnectionLog>,
+    /// The open connections, and the shutdown state.
+    pub(crate) connections: Arc<ConnectionRegistry>,
     /// The metrics.
     pub(crate) metrics: Arc<ProxyMetrics>,
-    /// The shutdown state.
-    pub(crate) drain: Drain,
     /// The pool of pipes for forwarding with `splice(2)`.
     pub(crate) pipes: Arc<PipePool>,
     /// The mark for our own sockets, if capture is on and we have the permission to set it.

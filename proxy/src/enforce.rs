@@ -108,13 +108,3 @@ pub(crate) fn edge_policy_filters<'a, E: Enforcer<'a>>(
     let authorizer = AuthorizerFilter::new(enforcer.clone(), policy.protected_headers.clone());
     FilterList::of(AccessFilter::new(enforcer, policy)).then(rate_limit).then(authorizer)
 }
-
-/// Waits until `is_allowed` is false. It is asked now, and after each change of the configuration.
-pub(crate) async fn wait_until_denied(context: &ProxyContext, is_allowed: impl Fn() -> bool) {
-    let mut changes = context.current.changes();
-    while is_allowed() {
-        if changes.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}

@@ -24,6 +24,7 @@ use crate::authz::peer::PeerCluster;
 use crate::balance::{CallerAuth, PreauthPermit, reprobe};
 use crate::config::exit::ExitConfig;
 use crate::config::snapshot::{Backend, InboundConfig};
+use crate::connections::{ConnectionGuard, RevocationReason};
 use crate::context::ProxyContext;
 use crate::identity::expiry_message;
 use crate::io::linger::reset_on_drop;
@@ -33,7 +34,6 @@ use crate::io::relay::{RelaySide, ReplayBuffer, relay};
 use crate::io::tcp_stream::{PeerStream, ServerStream};
 use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
-use crate::telemetry::connections::{ConnectionGuard, OPAQUE_REVOKED, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::APP_HEDGE_DELAY;
@@ -558,7 +558,7 @@ fn end_revoked(
     reset_on_drop(application);
     stream.abort();
     // No caller was denied if the connection ends only so that its requests can be checked.
-    let failure =
-        (revocation != OPAQUE_REVOKED).then(|| ConnectFailure::new(revocation.reason, revocation.why));
-    connection.fail(ConnectionResult::Failed, revocation.why, failure.as_slice());
+    let failure = (revocation != RevocationReason::NeedsRequestChecks)
+        .then(|| ConnectFailure::new(revocation.failure_reason(), revocation.message()));
+    connection.fail(ConnectionResult::Failed, revocation.message(), failure.as_slice());
 }

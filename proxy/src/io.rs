@@ -1,8 +1,10 @@
-//! Sockets and byte streams: the relay, splicing, dead peer detection and draining.
+//! Sockets and byte streams: the relay, splicing and dead peer detection.
 
 pub(crate) mod byte_count;
 pub(crate) mod dead_peer;
-pub(crate) mod drain;
+pub(crate) mod drain {
+    pub(crate) use crate::connections::Drain;
+}
 pub(crate) mod linger;
 pub(crate) mod plaintext;
 pub(crate) mod poll_on_wake;

@@ -21,6 +21,7 @@
 //! - `config`: the immutable snapshot that every decision uses, with the request load balancer, the routes and the groups
 //!   of clusters of each port. Imports stay encoded until their first use (ADR 59).
 //! - `session`: sessions with other proxies, and their pool (`session::pool`).
+//! - `connections`: the registry of open connections, with their revocation, the drain and the connection log.
 //! - `telemetry`, `tls`, `authz`, `balance`: metrics, statistics, observed calls, taps, the access log and spans (ADR 31);
 //!   mTLS, and the public TLS of an ingress (`tls::public`); authorization, with the token cache (`authz::token`) and the
 //!   messages of external authorizers (`authz::ext_authz`); load balancing, ejection and retries of connections, and
@@ -37,6 +38,7 @@ mod app;
 mod authz;
 mod balance;
 mod config;
+mod connections;
 mod context;
 mod control;
 mod dns;

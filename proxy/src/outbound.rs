@@ -34,6 +34,7 @@ mod upstream;
 
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::destination::OutboundDestination;
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
@@ -41,7 +42,6 @@ use crate::io::relay::app_stream::AppStream;
 use crate::io::relay::{RelaySide, ReplayBuffer, relay, wait_client_reset};
 use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::read_hello::HelloReadError;

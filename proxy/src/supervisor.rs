@@ -2,7 +2,7 @@
 
 pub(crate) mod original_source;
 
-use crate::io::drain::Drain;
+use crate::connections::Drain;
 use anyhow::{Context, Result, anyhow};
 use original_source::OriginalSourceClient;
 use prost::Message;

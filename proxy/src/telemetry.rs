@@ -1,8 +1,7 @@
-//! Metrics, the connection table, and the statistics that the proxy reports to its agent.
+//! Metrics, and the statistics that the proxy reports to its agent.
 
 pub(crate) mod capture_check;
 pub(crate) mod connection_stats;
-pub(crate) mod connections;
 pub(crate) mod ingress_metrics;
 pub(crate) mod limits;
 pub(crate) mod metrics;

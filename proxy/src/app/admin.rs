@@ -57,7 +57,7 @@ pub(crate) struct ProxyAdminState {
     /// The metrics, available from startup.
     pub(crate) metrics: Arc<crate::telemetry::metrics::ProxyMetrics>,
     /// The shutdown state.
-    pub(crate) drain: crate::io::drain::Drain,
+    pub(crate) drain: crate::connections::Drain,
 }
 
 /// Why `/readyz` fails.
@@ -315,7 +315,7 @@ fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::drain::Drain;
+    use crate::connections::Drain;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]

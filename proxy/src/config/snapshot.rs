@@ -26,6 +26,7 @@ use crate::config::exit::ExitConfig;
 use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
+use crate::connections::{PolicyChanges, PolicyKind};
 use crate::session::pool::SessionPool;
 use crate::tls::backend::BackendTlsClient;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
@@ -614,7 +615,8 @@ pub(crate) fn gateway_identity(peer: &PeerCluster) -> SpiffeId {
 pub(crate) struct SharedConfig {
     snapshot: ArcSwap<ConfigSnapshot>,
     version: watch::Sender<u64>,
-    egress_changes: watch::Sender<()>,
+    /// Tells the registry of open connections when to check them again.
+    pub(crate) policy_changes: PolicyChanges,
     /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
     pub(crate) origins: OriginTable,
     /// The keys of token issuers. They are separate because requests wait for them.
@@ -633,7 +635,7 @@ impl SharedConfig {
         Arc::new(SharedConfig {
             snapshot: ArcSwap::from_pointee(ConfigSnapshot::default()),
             version: watch::Sender::new(0),
-            egress_changes: watch::Sender::new(()),
+            policy_changes: PolicyChanges::default(),
             origins: OriginTable::default(),
             key_sets: KeyStore::default(),
             subscriptions: Arc::default(),
@@ -651,14 +653,10 @@ impl SharedConfig {
     pub(crate) fn store(&self, snapshot: ConfigSnapshot) {
         let egress = Arc::clone(&snapshot.egress);
         if !Arc::ptr_eq(&self.snapshot.swap(Arc::new(snapshot)).egress, &egress) {
-            self.egress_changes.send_replace(());
+            self.policy_changes.notify(PolicyKind::Egress);
         }
+        self.policy_changes.notify(PolicyKind::Access);
         self.version.send_modify(|n| *n += 1);
-    }
-
-    /// Subscribes to changes of the EgressPolicies. Every outside connection does, so other changes must not wake it.
-    pub(crate) fn egress_changes(&self) -> watch::Receiver<()> {
-        self.egress_changes.subscribe()
     }
 
     /// Subscribes to snapshot changes.

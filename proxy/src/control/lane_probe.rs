@@ -71,7 +71,7 @@ pub(crate) async fn run_probes(context: Arc<ProxyContext>, results: mpsc::Sender
             }
         }
         tokio::select! {
-            () = context.drain.wait_draining() => return,
+            () = context.connections.drain.wait_draining() => return,
             changed = changes.changed() => if changed.is_err() { return },
         }
     }

@@ -10,6 +10,7 @@
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::mtls::MtlsMode;
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::inbound::app_dialer::AppDialer;
 use crate::inbound::http::HttpHandler;
@@ -20,7 +21,6 @@ use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::listen::original_dst::{forward_plain, forward_plain_with, original_dst};
 use crate::supervisor::ProbeProtocol;
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use sealane_route::access::{AccessDecision, AccessTable, Denial, PortSet};
@@ -78,8 +78,13 @@ pub(crate) async fn serve(
     limiter: Arc<ConnectionLimiter>,
     listener: TcpListener,
 ) {
-    accept(listener, context.drain.wait_draining(), |stream, from| {
-        context.drain.serve(handle_captured(Arc::clone(&context), Arc::clone(&limiter), stream, from));
+    accept(listener, context.connections.drain.wait_draining(), |stream, from| {
+        context.connections.drain.serve(handle_captured(
+            Arc::clone(&context),
+            Arc::clone(&limiter),
+            stream,
+            from,
+        ));
     })
     .await;
 }

@@ -8,13 +8,13 @@ use super::relay_and_record;
 use crate::authz::peer::PeerCluster;
 use crate::config::exit::ExitConfig;
 use crate::config::snapshot::Backend;
+use crate::connections::{ConnectionGuard, RevocationReason};
 use crate::context::ProxyContext;
 use crate::dns::ResolveError;
 use crate::io::tcp_stream::{BufferedTcpStream, ClientStream, PeerStream};
 use crate::outbound::egress::dial::connect_any;
 use crate::session::exit_connect::{CONNECT_PREFIX, ExitResponse, ExitTarget};
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::ConnectionResult;
 use crate::timeouts::{EXIT_CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT};
 use crate::tls::error_text;
@@ -40,7 +40,7 @@ enum ExitError {
         "an AccessPolicy's http rule or a rate limit applies to this port, and an exit does not check requests"
     )]
     NeedsRequestChecks,
-    #[error("{}", .0.why)]
+    #[error("{}", .0.message())]
     Revoked(RevocationReason),
     #[error(transparent)]
     Resolve(#[from] ResolveError),

@@ -19,6 +19,7 @@ use super::audited_requests::AuditedRequests;
 use super::observe::ObservedStream;
 use super::port_policy::{PolicyScope, PortPolicy, service_of_port};
 use crate::config::snapshot::Backend;
+use crate::connections::{ConnectionGuard, RevocationReason};
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::plaintext::PlaintextStream;
@@ -29,7 +30,6 @@ use crate::io::tcp_stream::PeerStream;
 use crate::listen::plaintext_upstream::PlaintextUpstream;
 use crate::supervisor::ProbeProtocol;
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::{ConnectionGuard, POLICY_REVOKED, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
 use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::error_text;
@@ -89,7 +89,7 @@ enum ResetReason {
     ExchangeAborted,
     #[error("the upgraded connection broke: {}", error_text(.0))]
     TunnelBroken(io::Error),
-    #[error("{}", POLICY_REVOKED.why)]
+    #[error("{}", RevocationReason::AccessDenied.message())]
     TunnelDenied,
 }
 
@@ -190,7 +190,8 @@ impl HttpHandler {
         };
         let ended = until(serving, connection.wait_revoked(cluster_removed)).await;
         match (ended, client.connector.failure()) {
-            (Err(RevocationReason { why, reason }), _) => {
+            (Err(revocation), _) => {
+                let (why, reason) = (revocation.message(), revocation.failure_reason());
                 stream.abort();
                 connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
             }
@@ -277,7 +278,7 @@ impl HttpHandler {
 
     /// Waits until the proxy drains and the connection is idle.
     async fn wait_drained<S: PeerStream>(&self, caller: &CallerStream<'_, S>, client: &InboundClient) {
-        self.context.drain.wait_draining().await;
+        self.context.connections.drain.wait_draining().await;
         loop {
             let transferred = caller.transferred();
             sleep(DRAIN_IDLE_TIMEOUT).await;

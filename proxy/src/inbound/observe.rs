@@ -4,9 +4,9 @@ use super::audited_requests::AuditedRequests;
 use super::port_policy::service_of_port;
 use crate::authz::audit::describe;
 use crate::authz::pod_access::PodAccess;
+use crate::connections::{ConnectionGuard, HangExemption};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
-use crate::telemetry::connections::{ConnectionGuard, HangExemption};
 use crate::telemetry::metrics::ProxyMetrics;
 use crate::telemetry::requests::{
     EdgePosition, EdgeRef, PodAttempt, RequestSample, RequestStatus, ServiceRequests,

@@ -14,10 +14,8 @@ use crate::authz::imports;
 use crate::authz::mtls::MtlsMode;
 use crate::config::snapshot::local::MeshConfig;
 use crate::config::snapshot::{ConfigSnapshot, InboundConfig};
+use crate::connections::{OpenConnection, PolicyKind, RevocationReason};
 use crate::context::ProxyContext;
-use crate::telemetry::connections::{
-    EXPORT_REVOKED, MESH_REVOKED, OPAQUE_REVOKED, OpenConnection, POLICY_REVOKED,
-};
 use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
@@ -45,12 +43,12 @@ const REMOVED_SERVICE_GOAWAY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) {
     let (mut revoked, mut unlimited) = (RevocationTimers::default(), RevocationTimers::default());
     let mut ticks = aligned_timer::interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
-    let mut changes = context.current.changes();
+    let mut changes = context.connections.watch(PolicyKind::Access);
     let mut last_checked = CheckedConfig::of(&context.current.load());
     loop {
         let is_change = tokio::select! {
             _ = ticks.tick() => false,
-            Ok(()) = changes.changed() => true,
+            () = changes.changed() => true,
         };
         let snapshot = context.current.load();
         let before = std::mem::replace(&mut last_checked, CheckedConfig::of(&snapshot));
@@ -67,7 +65,7 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
             grace.min(RATE_LIMIT_GRACE_PERIOD),
             Instant::now(),
         ) {
-            connection.revoked.revoke(OPAQUE_REVOKED);
+            connection.revoked.revoke(RevocationReason::NeedsRequestChecks);
         }
         if is_change {
             continue;
@@ -75,7 +73,11 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
         let expired =
             revoked.expired(&open, |connection| is_authorized(&snapshot, connection), grace, Instant::now());
         for connection in expired {
-            connection.revoked.revoke(if connection.is_local { MESH_REVOKED } else { EXPORT_REVOKED });
+            connection.revoked.revoke(if connection.is_local {
+                RevocationReason::PodLeftMesh
+            } else {
+                RevocationReason::ExportRemoved
+            });
         }
     }
 }
@@ -145,7 +147,7 @@ pub(super) fn revoke_if_denied(
     connection: &OpenConnection,
 ) {
     let Some(denials) = denials(snapshot, connection) else { return };
-    if connection.revoked.revoke(POLICY_REVOKED) {
+    if connection.revoked.revoke(RevocationReason::AccessDenied) {
         let address = connection.from.ip().to_canonical();
         let caller = connection.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let (service, outcome) = (connection.service.as_ref(), AuditOutcome::Refused);
@@ -313,6 +315,6 @@ mod tests {
         let ends = timeout(Duration::from_secs(20), client.read_u8()).await.unwrap();
         assert_ne!(ends.unwrap_err().kind(), ErrorKind::UnexpectedEof);
         let ended = &chain.server.connections("inbound", 1).await[0];
-        assert_eq!(ended["reason"], crate::telemetry::connections::EXPORT_REVOKED.why);
+        assert_eq!(ended["reason"], RevocationReason::ExportRemoved.message());
     }
 }

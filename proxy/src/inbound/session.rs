@@ -10,6 +10,7 @@ use super::{
 };
 use crate::authz::peer::PeerCluster;
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::inbound::connect_retry::BackendFallback;
 use crate::inbound::handshake_authz::HandshakeAuthorizer;
@@ -29,7 +30,6 @@ use crate::session::transport::{SessionTransport, TransportState};
 use crate::session::tunnel::Tunnel;
 use crate::session::{self, MAX_SESSION_AGE, TUNNEL_PROTOCOL, max_age};
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
@@ -141,7 +141,7 @@ async fn drive(
     let mut first_stream_timer = pin!(sleep(FIRST_STREAM_TIMEOUT));
     let mut goaway = pin!(poll_on_wake(async {
         tokio::select! {
-            () = context.drain.wait_draining() => {}
+            () = context.connections.drain.wait_draining() => {}
             () = session.goaway.cancelled() => {}
         }
     }));
@@ -186,7 +186,7 @@ async fn drive(
                     (is_used, is_busy) = (true, true);
                     let stream = NewStream { request, respond, first: first.take(), is_late, stream_permit };
                     let begin = Box::pin(stream.begin(Arc::clone(context), Arc::clone(session), permit.limiter()));
-                    context.drain.serve(run_stream(Arc::clone(context), begin, Arc::clone(&session.origin.peer)));
+                    context.connections.drain.serve(run_stream(Arc::clone(context), begin, Arc::clone(&session.origin.peer)));
                 }
                 Some(Err(error)) => {
                     tracing::debug!(from = %session.origin.from, %error, "an inbound session from another proxy failed");
@@ -536,7 +536,8 @@ async fn dial_for_stream(
             connection.end(ConnectionResult::Closed, CANCELLED_BY_CALLER);
             return None;
         }
-        RevocationReason { why, reason } = connection.wait_revoked(&session.origin.peer.removed) => {
+        revocation = connection.wait_revoked(&session.origin.peer.removed) => {
+            let (why, reason) = (revocation.message(), revocation.failure_reason());
             refuse(respond, if reason == Cause::OwnLimit { StreamRefusal::Full } else { StreamRefusal::Denied });
             connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
             return None;

@@ -116,7 +116,7 @@ pub(crate) async fn serve(
         client,
     };
     let shutdown = async {
-        context.drain.wait_draining().await;
+        context.connections.drain.wait_draining().await;
         sleep(DRAIN_IDLE_DELAY).await;
     };
     let filters = || FilterList::of(IngressFilter::new(&state)).then(TraceContextFilter);

@@ -2,6 +2,7 @@
 
 use super::access::ConnectionAccess;
 use crate::config::snapshot::destination::OutboundDestination;
+use crate::connections::RevocationReason;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
@@ -10,20 +11,13 @@ use crate::io::relay::app_stream::AppStream;
 use crate::outbound::call::OutboundCall;
 use crate::outbound::connection_route::route_to_backend;
 use crate::outbound::{endpoint_watch, proxy_opaque};
-use crate::telemetry::connections::RevocationReason;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
-use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_ingress::config::ListenerProtocol;
 use sealane_ingress::router::ListenerRoutes;
 use sealane_route::table::Backend;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-
-const DENIED: RevocationReason = RevocationReason {
-    why: "a policy of the Gateway now denies the client",
-    reason: CallFailureReason::NotAllowed,
-};
 
 /// A connection that the Gateway's policies admit, with its backend.
 pub(crate) struct TcpRelay {
@@ -90,7 +84,7 @@ impl TcpRelay {
         // Revoke instead of dropping the relay, so that the backend gets a reset too.
         let enforcing = async {
             self.access.wait_revoked(context).await;
-            revocation.revoke(DENIED);
+            revocation.revoke(RevocationReason::GatewayDenied);
             std::future::pending::<Infallible>().await
         };
         let Ok(()) = until(proxy_opaque(context, client, &mut replay, &call, connection), enforcing).await;

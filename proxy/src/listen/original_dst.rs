@@ -1,12 +1,12 @@
 //! The original destination of a redirected connection (`SO_ORIGINAL_DST`), and the passthrough to it.
 
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::poll_on_wake::until;
 use crate::io::relay::wait_client_reset;
 use crate::io::splice::splice_bidirectional;
 use crate::io::tcp_stream::PooledBuffer;
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
 use crate::tls::client::connect;
 use socket2::SockRef;

@@ -1,9 +1,9 @@
 //! A plaintext connection that carries HTTP requests: to the pod's application, or to an outside host.
 
+use crate::connections::ConnectionGuard;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::plaintext::PlaintextStream;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::ConnectionResult;
 use sealane_http::{ProxyError, UpstreamStream};
 use std::io;

@@ -74,7 +74,7 @@ async fn sync_listeners<S: PortServer>(port_server: Arc<S>, at: IpAddr) {
             done = Some(wanted);
         }
         tokio::select! {
-            () = context.drain.wait_draining() => return,
+            () = context.connections.drain.wait_draining() => return,
             changed = changes.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(BIND_RETRY_DELAY), if failed => {}
         }
@@ -143,7 +143,7 @@ async fn listen<S: PortServer>(
                 let (port_server, port, served, end) =
                     (Arc::clone(port_server), *port, target.clone(), stop.clone());
                 let task = tokio::spawn(async move {
-                    let drain = port_server.context().drain.clone();
+                    let drain = port_server.context().connections.drain.clone();
                     let over = async {
                         tokio::select! {
                             () = drain.wait_draining() => {}

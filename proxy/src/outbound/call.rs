@@ -3,26 +3,19 @@
 use super::migration;
 use super::test_observer::TestCallObserver;
 use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice};
+use crate::connections::{ConnectionGuard, RevocationReason};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
 use crate::session::exit_connect::ExitTarget;
 use crate::session::migration::MigrationRequest;
 use crate::session::pool::PoolKey;
-use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::tls;
 use sealane_balance::hash::{mix, stable_hash};
-use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::tls::{TlsClientConfig, TlsIdentity};
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use tokio::sync::oneshot::Receiver;
 use tokio_util::sync::CancellationToken;
-
-/// The caller's source address was released or reassigned.
-const SOURCE_REASSIGNED: RevocationReason = RevocationReason {
-    why: "the caller's address was released or now belongs to another workload",
-    reason: CallFailureReason::NotAllowed,
-};
 
 /// The parameters of one outbound connection.
 #[derive(Debug)]
@@ -132,7 +125,7 @@ impl OutboundCall<'_> {
         };
         tokio::select! {
             over = connection.wait_revoked(&dial.cluster_removed) => over,
-            () = delegated.revoked.cancelled() => SOURCE_REASSIGNED,
+            () = delegated.revoked.cancelled() => RevocationReason::SourceReassigned,
         }
     }
 }

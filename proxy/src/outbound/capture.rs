@@ -31,14 +31,14 @@ pub(crate) fn may_mark() -> bool {
 
 /// Serves captured connections until the proxy ends.
 pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener) {
-    accept(listener, context.drain.wait_killed(), |stream, from| {
+    accept(listener, context.connections.drain.wait_killed(), |stream, from| {
         let original = original_dst(&stream);
         if !accept_if_local(&context, &stream, from)
             || context.metrics.capture_test.claim_test_connection(from, original)
         {
             return;
         }
-        context.drain.serve(handle_captured(Arc::clone(&context), stream, from, original));
+        context.connections.drain.serve(handle_captured(Arc::clone(&context), stream, from, original));
     })
     .await;
 }

@@ -12,11 +12,11 @@ use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAtte
 use crate::balance::EjectionState;
 use crate::balance::picker::{CandidateState, PickSeed, pick, pick_pod};
 use crate::config::snapshot::{DialConfig, UpstreamChoice, UpstreamRoute};
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::PeerStream;
 use crate::session::pool::RemotePeer;
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::ConnectionPath;
 use crate::timeouts::{CALL_TIMEOUT, CALLER_HEDGE_DELAY, CANDIDATE_TIMEOUT, SILENT_CANDIDATE_TIMEOUT};
 use crate::tls;

@@ -12,13 +12,12 @@ mod sniff;
 use super::call::OutboundCall;
 use super::exit::ExitTarget;
 use super::proxy_opaque;
+use crate::connections::{ConnectionGuard, OutsideHandle, PolicyCheck, PolicyKind, PolicyWatch};
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
 use crate::listen::original_dst::{connect_original, forward_plain_with, record_end, splice_plain};
-use crate::telemetry::connections::ConnectionGuard;
-use crate::telemetry::connections::observed::OutsideHandle;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::session_metrics::GaugeGuard;
 use decision::{EgressCall, EgressError, OutsideRoute};
@@ -34,7 +33,6 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long a client may take to name its host. Pools connect long before they send.
@@ -48,12 +46,12 @@ struct EgressConnection<'a> {
     from: SocketAddr,
     call: EgressCall,
     /// Subscribed before the first decision, so that no change is missed.
-    policy_changes: watch::Receiver<()>,
+    policy_changes: PolicyWatch,
 }
 
 /// Serves a captured connection to the outside address `to`.
 pub(super) async fn serve(context: &Arc<ProxyContext>, client: TcpStream, from: SocketAddr, to: SocketAddr) {
-    let policy_changes = context.current.egress_changes();
+    let policy_changes = context.connections.watch(PolicyKind::Egress);
     let mut connection =
         EgressConnection { context, from, call: EgressCall::new(context, to), policy_changes };
     if context.current.load().egress.is_enforced() {
@@ -153,8 +151,7 @@ impl EgressConnection<'_> {
 
     /// Waits for policies that refuse the connection whatever its name is.
     async fn wait_refused_without_name(&self) {
-        let mut changes = self.policy_changes.clone();
-        while changes.changed().await.is_ok() && self.name_timeout() != Some(REFUSED_NAME_TIMEOUT) {}
+        self.policy_changes.clone().wait_denied(|| self.name_timeout() != Some(REFUSED_NAME_TIMEOUT)).await;
     }
 
     async fn forward_direct(mut self, client: TcpStream, first_bytes: Vec<u8>, addresses: &[SocketAddr]) {
@@ -202,15 +199,30 @@ impl EgressConnection<'_> {
         let Ok(()) = until(relaying, self.apply_policy_changes(Some(via), handle)).await;
     }
 
-    /// Revokes the connection when changed policies no longer allow it through `exit`. Otherwise updates its verdict.
+    /// Revokes the connection when changed policies no longer allow it through `exit`.
     async fn apply_policy_changes(&mut self, exit: Option<&Via>, handle: OutsideHandle) -> Infallible {
-        while self.policy_changes.changed().await.is_ok() {
-            if Box::pin(self.call.is_still_allowed(self.context, exit)).await {
-                handle.update(self.call.allowed_report(self.context, exit));
-            } else {
-                handle.revoke();
-            }
-        }
+        let check = EgressCheck { context: self.context, call: &mut self.call, exit, handle: &handle };
+        self.policy_changes.wait_denied(check).await;
+        handle.revoke();
         std::future::pending().await
+    }
+}
+
+/// Checks an open connection, and updates its reported verdict if it may stay.
+struct EgressCheck<'a> {
+    context: &'a ProxyContext,
+    call: &'a mut EgressCall,
+    exit: Option<&'a Via>,
+    handle: &'a OutsideHandle,
+}
+
+impl PolicyCheck for EgressCheck<'_> {
+    async fn is_allowed(&mut self) -> bool {
+        // Box the future, so that an idle connection does not need its memory.
+        let is_allowed = Box::pin(self.call.is_still_allowed(self.context, self.exit)).await;
+        if is_allowed {
+            self.handle.update(self.call.allowed_report(self.context, self.exit));
+        }
+        is_allowed
     }
 }

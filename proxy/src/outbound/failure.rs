@@ -2,9 +2,9 @@
 
 use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
 use crate::config::snapshot::UpstreamRoute;
+use crate::connections::RevocationReason;
 use crate::io::relay::{RelayError, RelaySide};
 use crate::session::proxy_status::{StreamRefusal, UnacceptedStream};
-use crate::telemetry::connections::RevocationReason;
 use crate::telemetry::metrics::ConnectionResult;
 use crate::tls;
 use crate::tls::client::DialError;
@@ -45,7 +45,8 @@ pub(super) struct RelayFailure {
 
 impl RelayFailure {
     /// The failure of a connection that this proxy terminated.
-    pub(super) fn revoked(RevocationReason { why, reason }: RevocationReason) -> Self {
+    pub(super) fn revoked(revocation: RevocationReason) -> Self {
+        let (why, reason) = (revocation.message(), revocation.failure_reason());
         // Only the called proxy reports authorization failures, so record a revoked authorization as a broken connection.
         let reason = if reason == CallFailureReason::NotAllowed { CallFailureReason::Broken } else { reason };
         RelayFailure {

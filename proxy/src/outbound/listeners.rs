@@ -21,13 +21,13 @@ const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves one import port on a listener, until the proxy ends.
 pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener, import: ImportPort) {
-    accept(listener, context.drain.wait_killed(), |stream, from| {
+    accept(listener, context.connections.drain.wait_killed(), |stream, from| {
         if !accept_if_local(&context, &stream, from) {
             return;
         }
         let destination = OutboundDestination::Import(import.clone());
         let connection = outbound::serve(Arc::clone(&context), stream, from, destination);
-        context.drain.serve(connection);
+        context.connections.drain.serve(connection);
     })
     .await;
 }
@@ -47,7 +47,7 @@ pub(crate) async fn sync_listeners(context: Arc<ProxyContext>) {
             done = wanted;
         }
         tokio::select! {
-            () = context.drain.wait_killed() => return,
+            () = context.connections.drain.wait_killed() => return,
             changed = changes.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(BIND_RETRY_DELAY), if failed => {}
         }

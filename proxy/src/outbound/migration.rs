@@ -6,12 +6,12 @@
 
 use super::call::OutboundCall;
 use crate::config::snapshot::{DialConfig, tls_name};
+use crate::connections::RevocationReason;
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
 use crate::session::migration::ticket::MigrationTicket;
 use crate::session::migration::{DedicatedConnection, MIGRATION_GO, MIGRATION_READY, MigrationRequest};
 use crate::session::pool::RemotePeer;
-use crate::telemetry::connections::RevocationReason;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::{self, client};

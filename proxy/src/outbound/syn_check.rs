@@ -39,7 +39,7 @@ pub(crate) async fn serve(context: Arc<ProxyContext>) {
                 });
             }
             Some(sent) = checks.next() => if sent.is_err() { break },
-            () = context.drain.wait_draining() => break,
+            () = context.connections.drain.wait_draining() => break,
         }
     }
     channel.shutdown();

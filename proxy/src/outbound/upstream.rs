@@ -7,6 +7,7 @@
 use super::call::{OutboundCall, pool_key};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice, UpstreamRoute, tls_name};
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::plaintext::PlaintextStream;
 use crate::io::tcp_stream::{ClientStream, PeerStream};
@@ -15,7 +16,6 @@ use crate::session::memory_budget::BufferAccount;
 use crate::session::migration::{MigratableStream, MigrationRequest};
 use crate::session::pool::{self, ClientSession, PoolCheckout, PoolKey, RemotePeer, SlotLease};
 use crate::session::{MAX_SESSION_AGE, PoolRules};
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::timeouts::{ADDRESS_HEDGE_DELAY, HANDSHAKE_TIMEOUT};
 use crate::tls::ALPN;
@@ -267,10 +267,10 @@ pub(super) async fn connect(
         Arc::downgrade(&session),
         Arc::downgrade(&dial.pool),
         Arc::clone(&context.metrics),
-        context.drain.clone(),
+        context.connections.drain.clone(),
         WindowSizer::of(&context.memory_budget, session.peer()),
     );
-    context.drain.serve(driving);
+    context.connections.drain.serve(driving);
     let is_lasting = !sharing.rules(choice, dial).max_age.is_zero();
     if is_lasting && (sharing == SessionSharing::AllStreams || reached.slot.is_some()) {
         dial.pool.insert(pool_key, &session);

@@ -63,11 +63,13 @@ pub(crate) async fn serve(
     limiter: Arc<ConnectionLimiter>,
     listener: TcpListener,
 ) {
-    accept(listener, context.drain.wait_draining(), |stream, from| {
+    accept(listener, context.connections.drain.wait_draining(), |stream, from| {
         let (shared, limiter) = (Arc::clone(&context), Arc::clone(&limiter));
         match limiter.is_balancer(from.ip()) {
-            true => context.drain.serve(handle_balanced_connection(shared, limiter, stream, from)),
-            false => context.drain.serve(handle_connection(shared, limiter, stream, from)),
+            true => {
+                context.connections.drain.serve(handle_balanced_connection(shared, limiter, stream, from))
+            }
+            false => context.connections.drain.serve(handle_connection(shared, limiter, stream, from)),
         }
     })
     .await;

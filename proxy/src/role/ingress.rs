@@ -88,7 +88,7 @@ impl PortServer for IngressServer {
 
     fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr, port: u16, protocol: PortProtocol) {
         let server = Arc::clone(&self);
-        self.context.drain.serve(async move {
+        self.context.connections.drain.serve(async move {
             let mut peer = SocketAddr::new(from.ip().to_canonical(), from.port());
             if let Err(reason) = server.handle_connection(stream, &mut peer, port, protocol).await {
                 tracing::debug!(%peer, port, reason = reason.label(), "refused a client connection");

@@ -20,8 +20,13 @@ pub(crate) async fn serve(
     limiter: Arc<ConnectionLimiter>,
     listener: TcpListener,
 ) {
-    accept(listener, context.drain.wait_draining(), |stream, from| {
-        context.drain.serve(handle_connection(Arc::clone(&context), Arc::clone(&limiter), stream, from));
+    accept(listener, context.connections.drain.wait_draining(), |stream, from| {
+        context.connections.drain.serve(handle_connection(
+            Arc::clone(&context),
+            Arc::clone(&limiter),
+            stream,
+            from,
+        ));
     })
     .await;
 }

@@ -10,12 +10,11 @@ use crate::config::items::{
 use crate::config::snapshot::ImportPort;
 use crate::config::snapshot::SharedConfig;
 use crate::config::snapshot::destination::OutboundDestination;
+use crate::connections::{ConnectionRegistry, Drain};
 use crate::context::ProxyContext;
-use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
 use crate::listen::conn_limit::{ConnectionLimiter, ListenerLimits};
 use crate::outbound::listeners;
-use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use crate::tls::server::MultiplexMode;
 use crate::tls::tests::Ca;
@@ -59,15 +58,14 @@ pub(crate) const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
 pub(crate) const OTHER_ENDPOINT: &str = "e-bbbbbbbbbbbbb";
 
 fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: Drain) -> Arc<ProxyContext> {
-    let metrics = Arc::new(ProxyMetrics::new());
+    let (metrics, current) = (Arc::new(ProxyMetrics::new()), SharedConfig::new());
     Arc::new(ProxyContext {
-        current: SharedConfig::new(),
         identity,
         delegated_certs: None,
         exit_certificates: None,
-        connections: ConnectionLog::new(Arc::clone(&metrics)),
+        connections: ConnectionRegistry::new(Arc::clone(&metrics), current.policy_changes.clone(), drain),
+        current,
         metrics,
-        drain,
         pipes: PipePool::new(16),
         mark: None,
         resolver: Arc::default(),

@@ -5,9 +5,8 @@
 //! abusive peer, but is far too much for all peers together. So all streams are checked periodically: heavy peers, whose
 //! streams buffer the most, get smaller windows, and if that does not help, the largest streams are terminated.
 
-use crate::telemetry::connections::{RevocationReason, RevocationSignal};
+use crate::connections::{RevocationReason, RevocationSignal};
 use h2::FlowControl;
-use sealane_core::diagnostics::summary::CallFailureReason;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -49,12 +48,6 @@ const MAX_INBOUND_SESSIONS: usize = 4_000;
 /// connection limiter counts against the peer's address. This proxy's own connection limiter cannot do that: it sees only
 /// the gateway's address, which all callers share.
 const MAX_STREAMS_PER_PEER: usize = 2_500;
-
-/// The reason that is reported for a stream that was terminated to free memory.
-pub(crate) const MEMORY_EXCEEDED: RevocationReason = RevocationReason {
-    why: "the proxy's memory budget is exhausted by data that applications are not reading",
-    reason: CallFailureReason::OwnLimit,
-};
 
 /// The owner of a stream's buffered data, and the signal that terminates the stream.
 #[derive(Debug, Clone)]
@@ -278,7 +271,7 @@ impl MemoryBudget {
         let is_grace_over =
             |peer: &str| heavy.get(peer).is_some_and(|since| now - *since >= HEAVY_PEER_GRACE_PERIOD);
         for at in streams_to_evict(&buffered, is_grace_over) {
-            streams[at].2.revoke(MEMORY_EXCEEDED);
+            streams[at].2.revoke(RevocationReason::MemoryExceeded);
         }
         let delay = if had_burst || !heavy.is_empty() { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL };
         self.heavy.send_if_modified(|current| {

@@ -14,7 +14,7 @@ use super::transport::{SessionTransport, TransportState};
 use super::tunnel::Tunnel;
 use super::{SESSION_IDLE_TIMEOUT, TUNNEL_PROTOCOL};
 use crate::balance::address_health::AddressHealth;
-use crate::io::drain::Drain;
+use crate::connections::Drain;
 use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::tcp_stream::ClientStream;
 use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};

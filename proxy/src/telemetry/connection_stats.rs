@@ -5,11 +5,10 @@
 
 mod failure;
 mod hang_detection;
-mod report;
 
+pub(crate) use crate::connections::StatsReporter;
 pub(crate) use failure::{ConnectFailure, TargetKind};
 pub(crate) use hang_detection::{APP_HANG_TIMEOUT_MS, AppHangDetector};
-pub(crate) use report::StatsReporter;
 
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::diagnostics::summary::{

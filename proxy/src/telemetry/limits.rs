@@ -66,12 +66,12 @@ impl LastRefusal {
     }
 
     /// Describes the refused client; empty if there was none since the last call.
-    pub(super) fn take_refusal(&self) -> String {
+    pub(crate) fn take_refusal(&self) -> String {
         take_text(&self.client)
     }
 
     /// Describes the limit; empty if none was reached since the last call.
-    pub(super) fn take_limit(&self) -> String {
+    pub(crate) fn take_limit(&self) -> String {
         let refusal = take_text(&self.limit);
         let error = ACCEPT_ERROR.lock().unwrap_or_else(PoisonError::into_inner).take();
         error.map_or(refusal, |error| truncate_text(&format!("cannot accept connections: {error}")))

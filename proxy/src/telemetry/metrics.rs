@@ -206,7 +206,7 @@ pub(crate) struct ProxyMetrics {
     pub(crate) requests: RequestMetrics,
     /// The access log, taps and traces.
     pub(crate) sinks: RequestSinks,
-    pub(super) last_refusal: LastRefusal,
+    pub(crate) last_refusal: LastRefusal,
     /// Connections by service, and by the cluster at the other end.
     pub(crate) services: Arc<Mutex<ConnectionMetrics>>,
 }
@@ -298,7 +298,7 @@ impl ProxyMetrics {
         );
     }
 
-    pub(super) fn count_outside(&self, verdict: EgressVerdict) {
+    pub(crate) fn count_outside(&self, verdict: EgressVerdict) {
         self.outside.get_or_create(&OutsideLabels { verdict: verdict.as_str() }).inc();
     }
 

@@ -71,10 +71,10 @@ impl From<OutsideCall<'_>> for OutsideTarget {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct CallKey {
-    pub(super) call: ObservedCall,
+pub(crate) struct CallKey {
+    pub(crate) call: ObservedCall,
     /// The address that the agent resolves to a pod. See [`CallRecord::address`].
-    pub(super) pod_address: Option<IpAddr>,
+    pub(crate) pod_address: Option<IpAddr>,
 }
 
 /// Distinct calls, each with the dialled address if it is an outside call. Each map has at most `LIMIT`.
@@ -122,7 +122,7 @@ impl<const LIMIT: usize> CallQueue<LIMIT> {
 
 /// The calls and the counts that await a report. Pure: time is in monotonic milliseconds.
 #[derive(Debug, Default)]
-pub(super) struct CallBuffer {
+pub(crate) struct CallBuffer {
     mesh: CallQueue<MAX_MESH_CALLS>,
     outside: CallQueue<MAX_OTHER_CALLS>,
     plaintext: CallQueue<MAX_OTHER_CALLS>,
@@ -132,7 +132,7 @@ pub(super) struct CallBuffer {
 
 impl CallBuffer {
     /// Records an inbound call or a call to an import.
-    pub(super) fn record(&mut self, key: CallKey) {
+    pub(crate) fn record(&mut self, key: CallKey) {
         match key.call {
             ObservedCall::Inbound { caller: ObservedCaller::Plaintext, .. } => self.plaintext.push(key, None),
             _ => self.mesh.push(key, None),
@@ -141,7 +141,7 @@ impl CallBuffer {
 
     /// Records an outside call, and adds to its counts. A connection without a claimed name is observed only once it has carried
     /// data: until then it may be TLS or HTTP, and a suggestion would allow its whole address.
-    pub(super) fn record_outside(
+    pub(crate) fn record_outside(
         &mut self,
         target: &OutsideTarget,
         mut counts: OutsideCounts,
@@ -170,7 +170,7 @@ impl CallBuffer {
     }
 
     /// The next report; `None` if there is nothing new.
-    pub(super) fn take_report(&mut self, now: u64) -> Option<CallReport> {
+    pub(crate) fn take_report(&mut self, now: u64) -> Option<CallReport> {
         let ends_interval = now.saturating_sub(self.interval_start) >= REPEAT_INTERVAL_MS;
         if ends_interval {
             self.interval_start = now;
@@ -183,12 +183,12 @@ impl CallBuffer {
     }
 
     /// Takes the counts, and leaves the calls.
-    pub(super) fn take_traffic(&mut self) -> OutsideTraffic {
+    pub(crate) fn take_traffic(&mut self) -> OutsideTraffic {
         take(&mut self.traffic)
     }
 
     /// Reports the latest calls again, because the agent may have stopped before it saved them.
-    pub(super) fn requeue(&mut self) {
+    pub(crate) fn requeue(&mut self) {
         self.mesh.requeue();
         self.outside.requeue();
         self.plaintext.requeue();

@@ -205,7 +205,7 @@ impl ConfigDump {
             version: snapshot.version,
             revision: snapshot.revision.to_string(),
             cluster: snapshot.cluster.as_ref().map(ToString::to_string),
-            draining: context.drain.draining(),
+            draining: context.connections.drain.draining(),
             agent_connected: context.metrics.agent_connected.get() == 1,
             identity: IdentityDump {
                 spiffe_id: svid.spiffe_id.to_string(),

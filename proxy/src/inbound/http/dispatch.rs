@@ -165,7 +165,7 @@ impl<'a> Dispatch for InboundDispatch<'a> {
     }
 
     fn closes_connection(&self) -> bool {
-        self.client.context.drain.draining() || self.client.connector.is_unreachable()
+        self.client.context.connections.drain.draining() || self.client.connector.is_unreachable()
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {

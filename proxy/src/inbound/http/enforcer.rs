@@ -8,16 +8,14 @@ use crate::authz::ext_authz::request::{CheckPeer, CheckPeers};
 use crate::authz::mtls::MtlsMode;
 use crate::authz::pod_access::PodAccess;
 use crate::config::snapshot::ConfigSnapshot;
+use crate::connections::ConnectionInfo;
 use crate::context::ProxyContext;
-use crate::enforce::{
-    AccessOutcome, CallerPolicy, Enforcer, ProtectedHeaders, UpgradeRequest, wait_until_denied,
-};
+use crate::enforce::{AccessOutcome, CallerPolicy, Enforcer, ProtectedHeaders, UpgradeRequest};
 use crate::inbound::audited_requests::AuditedRequests;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
 use crate::inbound::refusals::RefusedCaller;
 use crate::outbound::http::authorizer::AuthorizerClient;
 use crate::supervisor::ProbeProtocol;
-use crate::telemetry::connections::ConnectionInfo;
 use futures::future::BoxFuture;
 use sealane_core::name::ServiceKey;
 use sealane_http::{PeerBucket, ProxyError};
@@ -180,8 +178,8 @@ impl PolicyEnforcer {
     /// Waits until the policies would no longer accept a tunnel that began with this upgrade, or without one.
     pub(super) async fn wait_tunnel_denied(&self, upgrade: Option<UpgradeRequest>) {
         let keys = &self.context.current.key_sets;
-        wait_until_denied(&self.context, || self.current().policy.allows_tunnel(upgrade.as_ref(), keys))
-            .await;
+        let is_allowed = || self.current().policy.allows_tunnel(upgrade.as_ref(), keys);
+        self.context.connections.wait_access_denied(is_allowed).await;
     }
 
     /// Counts an error response of the proxy to this caller.

@@ -2,8 +2,8 @@
 //! cannot begin to parse in the middle of a stream, so their callers must reconnect.
 
 use crate::config::snapshot::{Backend, ConfigSnapshot};
+use crate::connections::{OpenConnection, RevocationReason};
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
-use crate::telemetry::connections::{OPAQUE_REVOKED, OpenConnection};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) fn retire(open: &[OpenConnection], snapshot: &ConfigSnapshot) -> BTre
         let caller = connection.peer.as_ref().and_then(|id| Some(snapshot.peer_of(id)?.caller(id)));
         let rules = policy.access.request_rules(caller.as_ref(), port);
         if rules.is_some_and(|rules| rules.restricts_caller()) {
-            connection.revoked.revoke(OPAQUE_REVOKED);
+            connection.revoked.revoke(RevocationReason::NeedsRequestChecks);
         } else if policy.rate_limit.is_some() {
             unlimited.insert(connection.number);
         }

@@ -8,9 +8,7 @@ use crate::authz::ext_authz::request::{CheckPeer, CheckPeers, ForwardedClient};
 use crate::authz::rate_limit::RateLimit;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
-use crate::enforce::{
-    AccessOutcome, CallerPolicy, Enforcer, ProtectedHeaders, UpgradeRequest, wait_until_denied,
-};
+use crate::enforce::{AccessOutcome, CallerPolicy, Enforcer, ProtectedHeaders, UpgradeRequest};
 use crate::outbound::http::authorizer::AuthorizerClient;
 use futures::future::BoxFuture;
 use sealane_http::{FilterStage, PeerBucket};
@@ -143,7 +141,7 @@ impl ClientAccess {
                 .then(|| self.select(&snapshot, admitted.address, &admitted.host));
             newer.as_ref().unwrap_or(&admitted).policy.allows_tunnel(upgrade.as_ref(), &current.key_sets)
         };
-        wait_until_denied(&self.context, is_allowed).await;
+        self.context.connections.wait_access_denied(is_allowed).await;
     }
 }
 

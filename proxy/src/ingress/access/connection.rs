@@ -3,7 +3,6 @@
 use super::report::record_violation;
 use crate::authz::audit::{describe, violation};
 use crate::context::ProxyContext;
-use crate::enforce::wait_until_denied;
 use crate::telemetry::requests::EdgeRef;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_http::{ProxyError, ProxyErrorKind};
@@ -38,7 +37,7 @@ impl ConnectionAccess {
 
     /// Waits until the policies refuse the connection, and reports that.
     pub(crate) async fn wait_revoked(&self, context: &ProxyContext) {
-        wait_until_denied(context, || self.decide(context).denied.is_empty()).await;
+        context.connections.wait_access_denied(|| self.decide(context).denied.is_empty()).await;
         report(context, &self.decide(context));
     }
 

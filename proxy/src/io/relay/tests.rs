@@ -1,10 +1,9 @@
 use super::*;
-use crate::telemetry::connections::ConnectionLog;
-use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
+use crate::connections::ConnectionRegistry;
+use crate::telemetry::metrics::TrafficDirection;
 use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
 
@@ -62,7 +61,7 @@ async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (Rela
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut application = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (mut plain, from) = listener.accept().await.unwrap();
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Inbound, None, from);
     let mut tls = ScriptedPeer(script.into(), UdpSocket::bind("127.0.0.1:0").unwrap());
     let relaying = async {

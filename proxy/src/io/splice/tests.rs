@@ -1,6 +1,6 @@
 use super::*;
-use crate::telemetry::connections::ConnectionLog;
-use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
+use crate::connections::ConnectionRegistry;
+use crate::telemetry::metrics::TrafficDirection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -15,7 +15,7 @@ async fn pair() -> (TcpStream, TcpStream) {
 async fn only_large_chunks_take_a_pipe() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
     let begun = AtomicUsize::new(0);
@@ -57,7 +57,7 @@ async fn only_large_chunks_take_a_pipe() {
 async fn copies_while_kernel_grants_only_tiny_pipes() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     // Use 8 KiB pipes, the size that the kernel grants once a user exceeds the pipe memory limit.
     let pipes = PipePool::of_size(2, 8 * 1024);
@@ -93,7 +93,7 @@ async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
 async fn small_data_after_bulk_transfer_arrives_at_once() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
     let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
@@ -135,7 +135,7 @@ async fn small_data_after_bulk_transfer_arrives_at_once() {
 async fn aborted_bulk_transfer_ends_at_once() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
     let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
@@ -153,7 +153,7 @@ async fn aborted_bulk_transfer_ends_at_once() {
 async fn exchange_medium_messages() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
     let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());
@@ -173,7 +173,7 @@ async fn exchange_medium_messages() {
 async fn exchange_urgent_data() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
-    let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+    let connections = ConnectionRegistry::for_test();
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
     let pipes = PipePool::new(2);
     let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, |_| ());

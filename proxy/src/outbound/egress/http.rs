@@ -6,13 +6,13 @@ use super::EgressConnection;
 use super::decision::{EgressCall, EgressError, OutsideRoute};
 use super::dial::{connect_any, exit_port};
 use super::sniff::FirstBytes;
+use crate::connections::{ConnectionGuard, PolicyCheck};
 use crate::context::ProxyContext;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::poll_on_wake::until;
 use crate::listen::plaintext_upstream::PlaintextUpstream;
 use crate::outbound::CONNECTION_LIMIT_MESSAGE;
 use crate::outbound::http::{connect_to_exit, relay_upgraded};
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::tls::error_text;
 use futures::future::BoxFuture;
@@ -83,9 +83,7 @@ pub(super) async fn serve(connection: EgressConnection<'_>, mut stream: TcpStrea
             ConnectionEnd::Upgrade(upstream) => Box::pin(relay_upgraded(&mut stream, upstream)).await,
         }
     };
-    let revoked =
-        async { while policy_changes.changed().await.is_ok() && client.is_still_allowed().await {} };
-    if until(serving, revoked).await.is_err() {
+    if until(serving, policy_changes.wait_denied(&**client)).await.is_err() {
         reset_on_drop(&stream);
     }
 }
@@ -117,16 +115,6 @@ impl EgressClient {
         let host = Arc::new(HostPool { id, call, exit: exit.cloned(), pool: Arc::default() });
         hosts.push(Arc::clone(&host));
         host
-    }
-
-    async fn is_still_allowed(&self) -> bool {
-        let hosts = self.hosts().clone();
-        for host in hosts {
-            if !host.call.clone().is_still_allowed(&self.context, host.exit.as_ref()).await {
-                return false;
-            }
-        }
-        true
     }
 
     async fn connect(
@@ -163,6 +151,18 @@ impl EgressClient {
                 Err(ProxyError::new(ProxyErrorKind::Unavailable, &why))
             }
         }
+    }
+}
+
+impl PolicyCheck for &EgressClient {
+    async fn is_allowed(&mut self) -> bool {
+        let hosts = self.hosts().clone();
+        for host in hosts {
+            if !host.call.clone().is_still_allowed(&self.context, host.exit.as_ref()).await {
+                return false;
+            }
+        }
+        true
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reports outside connections with their verdicts, for `stat`, `status` and suggestions.
 
 use super::decision::{EgressCall, EgressError};
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
-use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::observed_calls::OutsideCall;
 use sealane_core::diagnostics::outside::{EgressVerdict, OutsideProtocol};

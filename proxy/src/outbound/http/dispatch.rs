@@ -143,7 +143,7 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
     }
 
     fn closes_connection(&self) -> bool {
-        self.is_last_request || self.client.is_remote() && self.client.context.drain.draining()
+        self.is_last_request || self.client.is_remote() && self.client.context.connections.drain.draining()
     }
 
     fn forwarded_peer(&self) -> Option<PeerBucket> {

@@ -7,6 +7,7 @@ use super::{DelegatedClient, HttpClient};
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UndialableReason, UpstreamChoice};
+use crate::connections::{ConnectionGuard, RevocationReason};
 use crate::context::ProxyContext;
 use crate::io::dead_peer::DeadPeerDetector;
 use crate::io::poll_on_wake::{WakeTracker, until};
@@ -24,7 +25,6 @@ use crate::session::MAX_SESSION_AGE;
 use crate::session::pool::SlotLease;
 use crate::session::proxy_status::StreamRefusal;
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::tls;
 use futures::future::BoxFuture;
@@ -417,7 +417,9 @@ impl UpstreamStream for HttpUpstream {
 
     fn is_reusable(&mut self) -> bool {
         let (Ok(dial), true) = (&self.record.choice.dial, self.is_picked) else { return false };
-        if self.record.failure.is_some() || self.record.test.is_some() || self.record.context.drain.draining()
+        if self.record.failure.is_some()
+            || self.record.test.is_some()
+            || self.record.context.connections.drain.draining()
         {
             return false;
         }

@@ -23,7 +23,7 @@ use std::convert::Infallible;
 pub(super) async fn serve(context: &ProxyContext, permit: &ConnectionPermit, incoming: IncomingTls) {
     let from = incoming.from;
     if let Ok(Err(error)) =
-        until(send_updates(context, permit, incoming), context.drain.wait_draining()).await
+        until(send_updates(context, permit, incoming), context.connections.drain.wait_draining()).await
     {
         tracing::debug!(%from, %error, "an endpoint discovery connection ended");
     }

@@ -70,7 +70,12 @@ impl PortServer for GatewayPortServer {
     }
 
     fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr, port: u16, target: Self::Target) {
-        self.context.drain.serve(handle_connection(Arc::clone(&self), stream, from, (port, target)));
+        self.context.connections.drain.serve(handle_connection(
+            Arc::clone(&self),
+            stream,
+            from,
+            (port, target),
+        ));
     }
 }
 

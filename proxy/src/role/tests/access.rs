@@ -1,8 +1,8 @@
 //! Access policies along the whole path: which callers are denied, where, and what is reported.
 
 use super::*;
+use crate::connections::RevocationReason;
 use crate::inbound::revocation;
-use crate::telemetry::connections::POLICY_REVOKED;
 use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 
 /// Adds an access policy to a target, which allows only callers from `namespace`.
@@ -125,7 +125,10 @@ async fn ends_when_refused(carried: fn(ConfigItem) -> ConfigItem, before: usize)
         std::io::ErrorKind::UnexpectedEof,
         "a truncated response must not look complete"
     );
-    assert_eq!(chain.server.connections("inbound", before + 1).await[before]["reason"], POLICY_REVOKED.why);
+    assert_eq!(
+        chain.server.connections("inbound", before + 1).await[before]["reason"],
+        RevocationReason::AccessDenied.message()
+    );
     assert_eq!(audit_report(&chain.server), [(WEB.to_owned(), "shop/only-pay".to_owned(), false, 1)]);
 }
 

@@ -105,7 +105,7 @@ async fn response_truncated_by_drain_is_never_seen_as_complete() {
     server.write_all(b"half an ans").await.unwrap();
     let mut start = [0u8; 11];
     client.read_exact(&mut start).await.unwrap();
-    chain.client.context.drain.kill();
+    chain.client.context.connections.drain.kill();
     let end = client.read(&mut start).await;
     assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }
@@ -155,7 +155,7 @@ async fn drain_accepts_nothing_new_and_lets_open_connections_finish() {
     client.write_all(b"x").await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
     server.read_exact(&mut [0u8; 1]).await.unwrap();
-    let drain = chain.server.context.drain.clone();
+    let drain = chain.server.context.connections.drain.clone();
     drain.begin();
     let finish = tokio::spawn(async move { drain.finish(Duration::from_secs(30), Duration::ZERO).await });
     wait_closed(sidecar).await;
@@ -176,7 +176,7 @@ async fn an_application_that_finishes_its_work_can_still_call_while_its_proxy_dr
     while chain.client.context.metrics.active(TrafficDirection::Outbound).get() == 0 {
         tokio::task::yield_now().await;
     }
-    let drain = chain.client.context.drain.clone();
+    let drain = chain.client.context.connections.drain.clone();
     drain.begin();
     let finish =
         tokio::spawn(async move { drain.finish(Duration::from_secs(30), Duration::from_millis(100)).await });

@@ -1,5 +1,5 @@
 use super::*;
-use crate::session::memory_budget::MEMORY_EXCEEDED;
+use crate::connections::RevocationReason;
 use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
 
 /// The failures that a proxy reports: side, reason, address and peer cluster.
@@ -84,9 +84,9 @@ async fn memory_eviction_is_reported_as_limit_not_authorization() {
     let (mut server, _) = listener.accept().await.unwrap();
     server.read_exact(&mut [0u8; 1]).await.unwrap();
     for open in chain.server.context.connections.open() {
-        open.revoked.revoke(MEMORY_EXCEEDED);
+        open.revoked.revoke(RevocationReason::MemoryExceeded);
     }
     let ended = &chain.server.connections("inbound", 1).await[0];
-    assert_eq!(ended["reason"], MEMORY_EXCEEDED.why);
+    assert_eq!(ended["reason"], RevocationReason::MemoryExceeded.message());
     assert_eq!(reported_failures(&chain.server)[0].1, CallFailureReason::OwnLimit);
 }

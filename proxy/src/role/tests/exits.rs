@@ -86,7 +86,7 @@ impl Exits {
             backend_tls: None,
             exit: Some(&target),
         };
-        let log = ConnectionLog::new(Arc::clone(&context.metrics));
+        let log = ConnectionRegistry::new(Arc::clone(&context.metrics), Default::default(), Drain::default());
         let proxying = async {
             let (mut client, from) = socket.accept().await.unwrap();
             let connection = log.begin(TrafficDirection::Outbound, None, from);

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::config::snapshot::tls_name;
+use crate::connections::RevocationReason;
 use crate::io::tcp_stream::ClientStream;
-use crate::session::memory_budget::MEMORY_EXCEEDED;
 use crate::session::pool::MAX_SESSIONS_PER_CALLER;
 use crate::session::{MAX_STREAMS, SESSION_IDLE_TIMEOUT, TUNNEL_PROTOCOL};
 use crate::tls;
@@ -340,7 +340,7 @@ async fn a_proxy_that_drains_sends_its_callers_elsewhere_without_a_failure() {
     chain
         .gateway
         .apply(vec![inbound(vec![target(OTHER_ENDPOINT, Some(other.sidecar().await), app)], &["east"])]);
-    let drain = chain.server.context.drain.clone();
+    let drain = chain.server.context.connections.drain.clone();
     drain.begin();
     for _ in 0..3 {
         assert_round_trip(chain.entry).await;
@@ -356,7 +356,7 @@ async fn draining_caller_closes_its_sessions_promptly() {
     let chain = chain(echo_at_end().await).await;
     assert_round_trip(chain.entry).await;
     assert_eq!(outbound_session_counts(&chain.client).0, 1);
-    let drain = chain.client.context.drain.clone();
+    let drain = chain.client.context.connections.drain.clone();
     drain.begin();
     let finished = drain.finish(Duration::from_secs(60), Duration::ZERO);
     timeout(SESSION_IDLE_TIMEOUT, finished).await.expect("no session is kept for others");
@@ -612,7 +612,7 @@ async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted(
     // The dial ends after `FALLBACK_TIMEOUT`, and a busy machine needs longer for this many frames.
     wait::eventually_with_paused_clock("it is counted", || server.memory_budget.bytes() == SENT).await;
     for open in server.connections.open() {
-        open.revoked.revoke(MEMORY_EXCEEDED);
+        open.revoked.revoke(RevocationReason::MemoryExceeded);
     }
     let refused = timeout(WAIT_TIMEOUT, refused).await.expect("an answer").unwrap();
     assert_eq!(refused.headers()["proxy-status"], "sealane; error=connection_limit_reached");

@@ -169,12 +169,12 @@ impl MockAgent {
         mode: wire::AccessMode,
         rules: Vec<wire::EgressRule>,
     ) {
-        let mut changes = caller.context.current.egress_changes();
+        let mut changes = caller.context.connections.watch(crate::connections::PolicyKind::Egress);
         let policy =
             wire::EgressPolicy { name: "shop/web".to_owned(), mode: mode.into(), ceiling: false, rules };
         self.state().own_egress = Some(wire::OwnEgress { policies: vec![policy] });
         self.state().send(false, &[], Vec::new());
-        timeout(WAIT_TIMEOUT, changes.changed()).await.unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, changes.changed()).await.unwrap();
     }
 
     /// Ends the config stream, refuses new ones, and waits until the caller has noticed.

@@ -3,8 +3,8 @@
 use super::*;
 use crate::authz::mtls::MtlsMode;
 use crate::config::snapshot::{ConfigSnapshot, tls_name};
+use crate::connections::RevocationReason;
 use crate::inbound::revocation::run_revocation;
-use crate::telemetry::connections::{MESH_REVOKED, POLICY_REVOKED};
 use crate::tls::client;
 use crate::tls::expected_peer::TlsTerminator;
 use sealane_core::net::sni::ServerName;
@@ -125,7 +125,7 @@ async fn policy_denies_or_audits_local_calls() {
 
 #[tokio::test]
 async fn open_connection_is_revoked_by_a_policy_or_when_the_pod_leaves_the_mesh() {
-    for reason in [POLICY_REVOKED, MESH_REVOKED] {
+    for reason in [RevocationReason::AccessDenied, RevocationReason::PodLeftMesh] {
         let (mesh, (listener, app)) = (Mesh::start().await, listener().await);
         let mut pod = Pod::start(&mesh.cluster, app).await;
         mesh.set_endpoints(vec![pod.endpoint()]);
@@ -135,14 +135,14 @@ async fn open_connection_is_revoked_by_a_policy_or_when_the_pod_leaves_the_mesh(
         advance(Duration::from_millis(250)).await;
         server.write_u8(2).await.unwrap();
         client.read_u8().await.unwrap();
-        if reason == POLICY_REVOKED {
+        if reason == RevocationReason::AccessDenied {
             pod.set_policies(only("pay", PolicyMode::Enforce));
         } else {
             pod.proxy.set_mesh(None);
         }
         let end = timeout(WAIT_TIMEOUT, client.read_u8()).await.unwrap();
         assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
-        assert_eq!(pod.proxy.connections("inbound", 1).await[0]["reason"], reason.why);
+        assert_eq!(pod.proxy.connections("inbound", 1).await[0]["reason"], reason.message());
     }
 }
 

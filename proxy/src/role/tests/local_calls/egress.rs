@@ -1,9 +1,9 @@
 //! EgressPolicies in a meshed caller. The outside hosts are on loopback, so the policies allow their address as well.
 
 use super::*;
+use crate::connections::StatsReporter;
 use crate::outbound::egress::decision::{EgressCall, OutsideRoute};
 use crate::outbound::test_call::{TestHost, connect_outside};
-use crate::telemetry::connection_stats::StatsReporter;
 use crate::tls::client_hello::tests::real as client_hello;
 use sealane_route::egress::HostName;
 use wire::AccessMode::{Audit, Enforce};

@@ -382,7 +382,7 @@ async fn no_request_fails_while_the_certificate_rotates() {
 async fn no_request_fails_while_a_sidecar_drains() {
     assert_no_request_fails(|mesh, round| {
         if round == 9 {
-            mesh.pods[0].proxy.context.drain.begin();
+            mesh.pods[0].proxy.context.connections.drain.begin();
         }
     })
     .await;

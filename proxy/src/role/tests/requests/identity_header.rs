@@ -1,9 +1,9 @@
 //! The identity header, and with it HTTP handling at the called sidecar.
 
 use super::*;
+use crate::connections::RevocationReason;
 use crate::inbound::capture::forward_or_reject;
 use crate::inbound::revocation::run_revocation;
-use crate::telemetry::connections::EXPORT_REVOKED;
 use sealane_core::labels::IDENTITY_HEADER;
 
 const WEB: &str = "spiffe://east.test/ns/shop/sa/web";
@@ -264,7 +264,10 @@ async fn revocation_resets_both_ends() {
         called.change(Vec::new(), vec![ConfigKey::Inbound(service())]);
         client.expect_reset().await;
         server.expect_reset().await;
-        assert_eq!(called.connections("inbound", 1).await[0]["reason"], EXPORT_REVOKED.why);
+        assert_eq!(
+            called.connections("inbound", 1).await[0]["reason"],
+            RevocationReason::ExportRemoved.message()
+        );
     }
 }
 
@@ -276,7 +279,7 @@ async fn drain_finishes_requests_and_closes_idle_connections() {
     let _idle_server = assert_identity(&mut idle, &mut app, Some(WEB)).await;
     let mut busy = mesh.send(GET).await;
     let mut server = expect_head(&mut app, GET, Some(WEB)).await;
-    mesh.pods[0].proxy.context.drain.begin();
+    mesh.pods[0].proxy.context.connections.drain.begin();
     idle.expect_eof().await;
     server.send(OK).await;
     busy.expect(OK).await;

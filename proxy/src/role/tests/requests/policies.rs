@@ -7,10 +7,10 @@ use super::*;
 use crate::authz::mtls::MtlsMode;
 use crate::authz::rate_limit::RateLimit;
 use crate::config::snapshot::ConfigSnapshot;
+use crate::connections::RevocationReason;
 use crate::inbound::capture::forward_probe;
 use crate::inbound::revocation::run_revocation;
 use crate::supervisor::ProbeProtocol;
-use crate::telemetry::connections::OPAQUE_REVOKED;
 use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
 
 const WEB: &str = "spiffe://east.test/ns/shop/sa/web";
@@ -282,7 +282,10 @@ async fn first_enforced_rule_or_limit_ends_connections_that_are_not_parsed() {
         for client in &mut clients {
             client.expect_reset().await;
         }
-        assert_eq!(mesh.pods[0].proxy.connections("inbound", 1).await[0]["reason"], OPAQUE_REVOKED.why);
+        assert_eq!(
+            mesh.pods[0].proxy.connections("inbound", 1).await[0]["reason"],
+            RevocationReason::NeedsRequestChecks.message()
+        );
     }
 }
 

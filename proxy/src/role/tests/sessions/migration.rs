@@ -249,7 +249,7 @@ async fn migrated_transfer_ends_on_revocation() {
     carry(&mut server, &mut client, &random(MIB)).await;
     let open = chain.server.context.connections.open();
     assert_eq!(open.len(), 1, "the connection by which it goes on is not another one");
-    open[0].revoked.revoke(crate::telemetry::connections::EXPORT_REVOKED);
+    open[0].revoked.revoke(crate::connections::RevocationReason::ExportRemoved);
     let broken = timeout(WAIT_TIMEOUT, client.read(&mut [0u8; 1])).await.expect("it is known");
     assert_eq!(broken.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }

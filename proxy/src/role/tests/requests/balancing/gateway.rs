@@ -67,7 +67,7 @@ async fn draining_gateway_answers_and_then_closes() {
     let mesh = behind_gateways(HttpVersion::Http1, &[HEALTHY], true).await;
     let mut connection = mesh.send(GET).await;
     assert!(!connection.read_head().await.unwrap().contains("close"));
-    mesh.chain.client.context.drain.begin();
+    mesh.chain.client.context.connections.drain.begin();
     connection.send(GET).await;
     let head = connection.read_head().await.unwrap();
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("Connection: close"), "{head}");

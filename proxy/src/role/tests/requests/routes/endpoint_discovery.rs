@@ -269,8 +269,8 @@ async fn watch_is_not_in_the_connection_log_and_does_not_delay_a_drain() {
     let remote = RemoteService::start(2, true).await;
     remote.sync().await;
     let gateway = &remote.mesh.chain.gateway.context;
-    gateway.drain.begin();
-    within("the drain", gateway.drain.finish(Duration::from_secs(3_600), Duration::ZERO)).await;
+    gateway.connections.drain.begin();
+    within("the drain", gateway.connections.drain.finish(Duration::from_secs(3_600), Duration::ZERO)).await;
     assert_eq!(serde_json::to_string(&gateway.connections.dump()).unwrap(), "[]");
     assert_eq!(remote.mesh.named_routes(), 2);
 }

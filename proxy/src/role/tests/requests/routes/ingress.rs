@@ -334,7 +334,7 @@ async fn a_drain_closes_connections_after_their_responses() {
     let mesh = ingress_to(&[named_app("cart").await], TO_CART).await;
     let (mut busy, mut idle, http2) = (mesh.connect().await, mesh.connect().await, mesh.connect_h2().await);
     assert_eq!(idle.call(GET).await, "cart");
-    mesh.chain.client.context.drain.begin();
+    mesh.chain.client.context.connections.drain.begin();
     busy.send(GET).await;
     let (head, body) = busy.read_response().await;
     assert!(head.contains("|Connection: close|") && body == "cart", "{head}");

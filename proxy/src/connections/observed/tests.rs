@@ -1,5 +1,5 @@
 use super::*;
-use crate::telemetry::metrics::{ConnectionResult, ProxyMetrics};
+use crate::telemetry::metrics::ConnectionResult;
 use sealane_core::diagnostics::observed::CallReport;
 use sealane_core::diagnostics::outside::{EgressVerdict, OutsideProtocol};
 use sealane_route::egress::HostName;
@@ -7,16 +7,12 @@ use std::sync::Arc;
 
 const WEB: &str = "spiffe://east.test/ns/shop/sa/web";
 
-fn new_log() -> Arc<ConnectionLog> {
-    ConnectionLog::new(Arc::new(ProxyMetrics::new()))
-}
-
-fn report(log: &ConnectionLog, now: u64) -> CallReport {
+fn report(log: &ConnectionRegistry, now: u64) -> CallReport {
     log.take_stats_at(now);
     log.calls().take_report(now).unwrap_or_default()
 }
 
-fn begin(log: &Arc<ConnectionLog>, direction: TrafficDirection) -> ConnectionGuard {
+fn begin(log: &Arc<ConnectionRegistry>, direction: TrafficDirection) -> ConnectionGuard {
     let connection = log.begin(direction, None, "[::ffff:10.0.0.9]:1".parse().unwrap());
     connection.update(|info| {
         (info.peer, info.local, info.cluster) = (WEB.parse().ok(), WEB.parse().ok(), "east".parse().ok());
@@ -26,7 +22,7 @@ fn begin(log: &Arc<ConnectionLog>, direction: TrafficDirection) -> ConnectionGua
     connection
 }
 
-fn outside(log: &Arc<ConnectionLog>, name: &str, verdict: EgressVerdict) -> ConnectionGuard {
+fn outside(log: &Arc<ConnectionRegistry>, name: &str, verdict: EgressVerdict) -> ConnectionGuard {
     let connection = begin(log, TrafficDirection::Passthrough);
     connection.record_outside(OutsideCall {
         to: "192.0.2.1:443".parse().unwrap(),
@@ -42,7 +38,7 @@ fn outside(log: &Arc<ConnectionLog>, name: &str, verdict: EgressVerdict) -> Conn
 
 #[test]
 fn only_established_connections_of_applications_are_observed() {
-    let log = new_log();
+    let log = ConnectionRegistry::for_test();
     let (_unfinished, test_call) =
         (begin(&log, TrafficDirection::Inbound), begin(&log, TrafficDirection::Inbound));
     test_call.update(|info| info.is_test_call = true);
@@ -76,7 +72,7 @@ fn only_established_connections_of_applications_are_observed() {
 
 #[test]
 fn idle_connections_are_reported_once_a_minute_and_to_a_new_agent() {
-    let log = new_log();
+    let log = ConnectionRegistry::for_test();
     let open = [begin(&log, TrafficDirection::Inbound), outside(&log, "db.example", EgressVerdict::Allowed)];
     open[0].established();
     let count = |second: u64| report(&log, second * 1_000).calls.len();
@@ -88,7 +84,7 @@ fn idle_connections_are_reported_once_a_minute_and_to_a_new_agent() {
 
 #[test]
 fn outside_connections_are_counted_and_refused_ones_are_no_observed_calls() {
-    let log = new_log();
+    let log = ConnectionRegistry::for_test();
     let answered = outside(&log, "API.example.", EgressVerdict::Allowed);
     answered.traffic().sent(3);
     answered.traffic().received(4);
@@ -108,7 +104,7 @@ fn outside_connections_are_counted_and_refused_ones_are_no_observed_calls() {
 
 #[test]
 fn a_connection_without_a_name_is_observed_only_once_it_has_carried_data() {
-    let log = new_log();
+    let log = ConnectionRegistry::for_test();
     outside(&log, "", EgressVerdict::Allowed).end(ConnectionResult::Failed, "");
     let open = outside(&log, "", EgressVerdict::Allowed);
     let silent = report(&log, 0);
@@ -119,7 +115,7 @@ fn a_connection_without_a_name_is_observed_only_once_it_has_carried_data() {
 
 #[test]
 fn many_names_overflow_without_displacing_a_caller_or_a_refusal() {
-    let log = new_log();
+    let log = ConnectionRegistry::for_test();
     (0..2_000).for_each(|number| drop(outside(&log, &format!("h{number}.example"), EgressVerdict::Allowed)));
     drop(outside(&log, "refused.example", EgressVerdict::Refused));
     begin(&log, TrafficDirection::Inbound).established();

@@ -1,6 +1,6 @@
 //! Builds the periodic report of connection stats for the agent.
 
-use crate::telemetry::connections::ConnectionLog;
+use super::ConnectionRegistry;
 use sealane_core::diagnostics::observed::CallReport;
 use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::summary::ProxyStatsReport;
@@ -20,7 +20,7 @@ const MAX_STATS_AGE: Duration = Duration::from_secs(10);
 /// Reports connection stats to the agent.
 #[derive(Debug)]
 pub(crate) struct StatsReporter {
-    connections: Arc<ConnectionLog>,
+    connections: Arc<ConnectionRegistry>,
     identity: TlsIdentity,
     /// The certificate expiry that was last reported.
     reported_expiry: Option<Millis>,
@@ -32,7 +32,7 @@ pub(crate) struct StatsReporter {
 
 impl StatsReporter {
     /// Creates a reporter that has reported nothing yet.
-    pub(crate) fn new(connections: Arc<ConnectionLog>, identity: TlsIdentity) -> Self {
+    pub(crate) fn new(connections: Arc<ConnectionRegistry>, identity: TlsIdentity) -> Self {
         StatsReporter {
             connections,
             identity,
@@ -95,13 +95,13 @@ impl StatsReporter {
 mod tests {
     use super::*;
     use crate::telemetry::connection_stats::ConnectFailure;
-    use crate::telemetry::metrics::{ConnectionResult, ProxyMetrics, TrafficDirection};
+    use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
     use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
     use sealane_http::{ProxyError, ProxyErrorKind};
 
     #[tokio::test]
     async fn only_an_older_agent_gets_an_error_response_as_a_failed_connection() {
-        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+        let connections = ConnectionRegistry::for_test();
         let identity = crate::tls::tests::identity("east.fed", "ns/shop/sa/cart");
         let mut reporter = StatsReporter::new(Arc::clone(&connections), identity);
         let cart = connections
@@ -124,7 +124,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_reconnect_loses_no_failure() {
-        let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
+        let connections = ConnectionRegistry::for_test();
         let identity = crate::tls::tests::identity("east.fed", "ns/shop/sa/cart");
         let mut reporter = StatsReporter::new(Arc::clone(&connections), identity);
         let (service, from) = ("shop/cart".parse().unwrap(), "127.0.0.1:1".parse().unwrap());

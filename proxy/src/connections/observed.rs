@@ -1,6 +1,6 @@
 //! Derives observed calls from connection records. A connection is observed when it is established, and at each report while it is open.
 
-use super::{ConnectionGuard, ConnectionInfo, ConnectionLog, ConnectionRecord, EGRESS_REVOKED, lock};
+use super::{ConnectionGuard, ConnectionInfo, ConnectionRecord, ConnectionRegistry, RevocationReason, lock};
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::observed_calls::{CallBuffer, CallKey, OutsideCall, OutsideTarget};
 use sealane_core::diagnostics::observed::{ObservedCall, ObservedCaller};
@@ -45,8 +45,8 @@ impl ConnectionRecord {
     }
 }
 
-impl ConnectionLog {
-    pub(in crate::telemetry) fn calls(&self) -> MutexGuard<'_, CallBuffer> {
+impl ConnectionRegistry {
+    pub(super) fn calls(&self) -> MutexGuard<'_, CallBuffer> {
         lock(&self.calls)
     }
 
@@ -80,7 +80,7 @@ impl OutsideHandle {
     }
 
     pub(crate) fn revoke(&self) {
-        self.0.revoked.revoke(EGRESS_REVOKED);
+        self.0.revoked.revoke(RevocationReason::EgressDenied);
     }
 }
 
