@@ -1,12 +1,12 @@
 //! Downgrades messages for version 1 peers, which reject a whole message if a cluster name has more than 40 characters.
-//! Peers that accept long names announce it in their hello ([`crate::hello::FEATURE_LONG_NAMES`]).
+//! Peers that accept long names announce it in their hello ([`crate::hello::FEATURE_LONG_NAMES`]). This file covers agents and
+//! servers. The agent's `proxy_config::downgrade` covers proxies.
 //!
 //! Invariant: the downgraded message is what the peer would receive if the clusters with long names did not exist.
 //!
 //! A version 1 peer also ignores draining candidates. If an import has no other candidates, the peer gets the draining
 //! gateways as ordinary ones.
 
-use crate::agent::v1 as agent;
 use crate::federation::v1::{ViewDelta, Write};
 use crate::types::v1 as wire;
 use prost::Message;
@@ -45,36 +45,6 @@ pub fn downgrade_view(delta: &mut ViewDelta) {
     delta.deletes.extend(removed_imports.into_iter().map(deleted));
 }
 
-/// Downgrades a configuration delta for a legacy proxy.
-pub fn downgrade_proxy_config(delta: &mut agent::ProxyDelta) {
-    use agent::proxy_item::Kind;
-    use agent::proxy_item_key::Kind as Key;
-    let mut removed_imports = Vec::new();
-    delta.upserts.retain_mut(|item| match &mut item.kind {
-        Some(Kind::Outbound(outbound)) => {
-            let Some(import) = &mut outbound.import else { return true };
-            let has_exporters = downgrade_import(import);
-            if !has_exporters {
-                removed_imports.extend(import.service.clone());
-            }
-            has_exporters
-        }
-        Some(Kind::Inbound(inbound)) => {
-            inbound.importers.retain(|name| is_short(name));
-            true
-        }
-        Some(Kind::Peer(peer)) => is_short(&peer.name),
-        Some(Kind::Local(_)) | None => true,
-    });
-    delta.deletes.retain(|key| match &key.kind {
-        Some(Key::Peer(name)) => is_short(name),
-        _ => true,
-    });
-    delta.deletes.extend(
-        removed_imports.into_iter().map(|service| agent::ProxyItemKey { kind: Some(Key::Outbound(service)) }),
-    );
-}
-
 /// Removes long cluster names from a catalog write, for a legacy server that rejects them.
 pub fn downgrade_catalog_write(write: &mut Write) {
     use wire::catalog_change::Kind;
@@ -94,7 +64,7 @@ pub fn downgrade_catalog_write(write: &mut Write) {
 }
 
 /// Removes clusters with long names from an import. Returns whether any exporter remains.
-fn downgrade_import(import: &mut wire::Import) -> bool {
+pub fn downgrade_import(import: &mut wire::Import) -> bool {
     import.clusters.retain(|name| is_short(name));
     import.candidates.retain(|candidate| is_short(&candidate.cluster));
     import.draining.retain(|candidate| is_short(&candidate.cluster));
@@ -108,7 +78,9 @@ fn downgrade_import(import: &mut wire::Import) -> bool {
     !import.clusters.is_empty()
 }
 
-fn is_short(name: &str) -> bool {
+/// Whether a version 1 peer accepts this cluster name.
+#[must_use]
+pub fn is_short(name: &str) -> bool {
     name.len() <= ClusterName::MAX_SHORT_LEN
 }
 
@@ -188,39 +160,6 @@ mod tests {
             // An import whose exporters all have long names is sent to a legacy agent as a delete, because the agent may
             // still hold the import from other clusters' earlier exports.
             deletes: vec![key(Key::Peer("east".to_owned())), key(Key::Import(service("one")))],
-            ..Default::default()
-        };
-        assert_eq!(delta, expected);
-    }
-
-    #[test]
-    fn legacy_proxy_sees_no_long_cluster_names() {
-        use agent::proxy_item::Kind;
-        use agent::proxy_item_key::Kind as Key;
-        let long = long();
-        let item = |kind| agent::ProxyItem { kind: Some(kind) };
-        let outbound =
-            |import| Kind::Outbound(agent::Outbound { import: Some(import), ..Default::default() });
-        let inbound = |importers: &[&str]| {
-            let importers = importers.iter().map(ToString::to_string).collect();
-            Kind::Inbound(agent::Inbound { importers, ..Default::default() })
-        };
-        let peer =
-            |name: &str| Kind::Peer(agent::TrustedPeer { name: name.to_owned(), ..Default::default() });
-        let mut delta = agent::ProxyDelta {
-            upserts: vec![
-                item(outbound(import("both", &["west", &long]))),
-                item(outbound(import("one", &[&long]))),
-                item(inbound(&["west", &long])),
-                item(peer(&long)),
-            ],
-            deletes: vec![agent::ProxyItemKey { kind: Some(Key::Peer(long.clone())) }],
-            ..Default::default()
-        };
-        downgrade_proxy_config(&mut delta);
-        let expected = agent::ProxyDelta {
-            upserts: vec![item(outbound(import("both", &["west"]))), item(inbound(&["west"]))],
-            deletes: vec![agent::ProxyItemKey { kind: Some(Key::Outbound(service("one"))) }],
             ..Default::default()
         };
         assert_eq!(delta, expected);

@@ -2,7 +2,7 @@
 //!
 //! - `convert`: conversions between the types of `core` and the messages of `proto/proto`. Other crates convert their own
 //!   types, such as the proxy's configuration in `proxy/src/config/items.rs`.
-//! - `hello`, `compat`: protocol negotiation in the first message of every stream; downgrades of messages for older peers.
+//! - `hello`, `compat`: protocol negotiation in the first message of every stream; downgrades of messages for older agents and servers.
 //! - `required_features`: what a proxy must support to enforce a policy; one that does not is told to deny all callers.
 //! - `record_key`, `digest`: the encoding of record keys; digests that find differences without sending the data.
 //! - `answer_chunks`, `service_errors`: the formats of an agent's diagnostic answers and error reports.

@@ -5,6 +5,7 @@
 
 pub mod authz;
 mod denial_detail;
+mod downgrade;
 mod gateway_ports;
 mod per_proxy;
 mod pod_access;
@@ -17,6 +18,7 @@ pub mod wire;
 pub use crate::config_inputs::{ProxyConfigInputs, apply_lane_verdicts};
 pub use authz::DeniedCalls;
 pub use denial_detail::DenialDetail;
+pub use downgrade::downgrade;
 pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
 pub use pod_access::SentPodAccess;

@@ -18,7 +18,7 @@ mod reason;
 mod status;
 mod wire;
 
-pub use compat::{downgrade_traffic_policies, traffic_policy_v2_fields};
+pub use compat::traffic_policy_v2_fields;
 pub use coverage::ENFORCED_CONDITION;
 pub use federated::{FEDERATED_CONDITION, ObjectsTooLarge};
 pub use inspect::ReceivedStatus;

@@ -20,8 +20,8 @@ use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::observed_calls::CallReporter;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SentPodAccess, SharedProxyConfig, WorkloadOrigins, authz,
+    downgrade,
 };
-use sealane_agent_model::routing::downgrade_traffic_policies;
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
@@ -32,7 +32,7 @@ use sealane_proto::agent::v1::config_server::Config;
 use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::field;
-use sealane_proto::{MAX_UNLISTED_PODS, Wire, compat, hello, required_features};
+use sealane_proto::{MAX_UNLISTED_PODS, Wire, hello};
 use sealane_runtime::acceptor::PeerIdentity;
 use sealane_runtime::grpc::LastReadTime;
 use sealane_runtime::watch_ext;
@@ -111,8 +111,6 @@ struct ConnectedProxy {
     pod_uid: Option<PodUid>,
     /// The inbound address that the proxy reports.
     inbound_address: String,
-    /// Whether the proxy accepts cluster names of more than 40 characters.
-    supports_long_names: bool,
     /// Whether the proxy is a gateway that pods without a sidecar may call.
     supports_gateway_ports: bool,
     /// Whether the proxy supports diagnostic queries.
@@ -125,18 +123,6 @@ struct ConnectedProxy {
     subscriber: Option<Subscriber>,
     /// The pods whose policies a gateway needs, although none of its exports lists them.
     unlisted_pods: watch::Sender<Vec<String>>,
-}
-
-impl ConnectedProxy {
-    /// Removes from a delta what the proxy does not support.
-    fn downgrade(&self, delta: &mut wire::ProxyDelta) {
-        required_features::downgrade(delta, &self.hello);
-        downgrade_traffic_policies(delta, &self.hello);
-        delta.own_egress.take_if(|_| !hello::has_feature(&self.hello, hello::FEATURE_EGRESS));
-        if !self.supports_long_names {
-            compat::downgrade_proxy_config(delta);
-        }
-    }
 }
 
 type ProxyReplyStream = Pin<Box<dyn Stream<Item = Result<wire::ProxyReply, Refusal>> + Send>>;
@@ -223,7 +209,6 @@ impl ConfigService {
         let proxy_hello = hello.hello.clone().unwrap_or_default();
         hello::negotiate(&hello::hello(None), &proxy_hello)
             .map_err(|e| Refusal::failed_precondition(e.to_string()))?;
-        let supports_long_names = hello::has_feature(&proxy_hello, hello::FEATURE_LONG_NAMES);
         let supports_policies = hello::has_feature(&proxy_hello, hello::FEATURE_ACCESS_POLICIES);
         let supports_queries = hello::has_feature(&proxy_hello, hello::FEATURE_SUMMARIES);
         let inbound_address = hello.inbound_address.chars().take(80).collect();
@@ -251,7 +236,6 @@ impl ConfigService {
             spiffe_id,
             pod_uid: svid.pod.clone(),
             inbound_address,
-            supports_long_names,
             supports_gateway_ports,
             supports_queries,
             key_sets: KeySetSubscriber::new(self.key_sets.clone(), &proxy_hello),
@@ -473,7 +457,7 @@ impl ConfigService {
         if let Some(subscriber) = &proxy.subscriber {
             subscriber.extend(delta, local);
         }
-        proxy.downgrade(delta);
+        downgrade(delta, &proxy.hello);
         proxy.key_sets.extend(delta, &self.index);
         ingress::check_size(delta)
     }

@@ -30,6 +30,7 @@ use sealane_proto::agent::v1::config_client::ConfigClient;
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
+use sealane_proto::required_features;
 use sealane_proto::summary::v1 as summary;
 use sealane_runtime::grpc::{DialOptions, channel, serve};
 use sealane_trust::CertificateDer;

@@ -232,7 +232,7 @@ fn sent_tables(settings: &Value, hello: &Hello) -> Vec<Vec<u8>> {
     let local = state.next_delta(&cluster.index, &own()).upserts.into_iter();
     upserts.extend(local.map(|local| proto::ProxyItem { kind: Some(proxy_item::Kind::Local(local)) }));
     let mut delta = proto::ProxyDelta { upserts, ..proto::ProxyDelta::default() };
-    downgrade_traffic_policies(&mut delta, hello);
+    crate::proxy_config::downgrade(&mut delta, hello);
     let routing = |item: proto::ProxyItem| match item.kind? {
         proxy_item::Kind::Outbound(outbound) => outbound.routing,
         proxy_item::Kind::Local(local) => match local.kind? {

@@ -1,0 +1,177 @@
+//! Rewrites a delta for an older proxy. Pure. No other code changes a message because of what its proxy cannot read.
+//!
+//! Invariant: the downgraded delta admits no caller that the original one excludes.
+//!
+//! A stream computes some parts only for a proxy that has their feature: routes, rate limits, gateway ports, local calls, key sets
+//! and authorizers. Those parts need no downgrade.
+
+use sealane_proto::agent::v1::proxy_item::Kind;
+use sealane_proto::agent::v1::proxy_item_key::Kind as Key;
+use sealane_proto::agent::v1::{AccessPolicy, Mtls, ProxyDelta, ProxyItemKey, Routing, local_destination};
+use sealane_proto::compat::{downgrade_import, is_short};
+use sealane_proto::federation::v1::Hello;
+use sealane_proto::hello::{
+    FEATURE_DENY_RULES, FEATURE_EGRESS, FEATURE_LONG_NAMES, FEATURE_TRAFFIC_POLICY_V2, has_feature,
+};
+use sealane_proto::required_features::{WITH_CAPTURE, is_enforced, of_enforced};
+use serde_json::Value;
+
+/// Rewrites a delta for the proxy with this hello.
+pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
+    downgrade_access_policies(delta, proxy);
+    if !has_feature(proxy, FEATURE_TRAFFIC_POLICY_V2) {
+        remove_traffic_policy_v2_fields(delta);
+    }
+    if !has_feature(proxy, FEATURE_EGRESS) {
+        delta.own_egress = None;
+    }
+    if !has_feature(proxy, FEATURE_LONG_NAMES) {
+        remove_long_cluster_names(delta);
+    }
+}
+
+/// Where the proxy lacks a required feature, it gets policies that deny every caller.
+fn downgrade_access_policies(delta: &mut ProxyDelta, proxy: &Hello) {
+    let own = delta.own_access.as_ref().map(|own| of_enforced(&own.policies)).unwrap_or_default();
+    if WITH_CAPTURE.into_iter().any(|feature| own.contains(feature) && !has_feature(proxy, feature)) {
+        // A policy without rules does not apply to plaintext callers.
+        delta.set_mtls(Mtls::Strict);
+    }
+    if !has_feature(proxy, FEATURE_DENY_RULES) {
+        remove_audited_denies(delta);
+    }
+    for item in &mut delta.upserts {
+        if let Some(Kind::Inbound(inbound)) = &mut item.kind
+            && deny_all_if_unsupported(&mut inbound.access, proxy)
+        {
+            // This also stops a proxy that knows no policies. Only the denial ends open connections at once.
+            inbound.importers.clear();
+        }
+    }
+    let of_pods = [
+        delta.mesh.as_mut().map(|mesh| &mut mesh.access),
+        delta.own_access.as_mut().map(|own| &mut own.policies),
+        delta.unlisted_access.as_mut().map(|unlisted| &mut unlisted.policies),
+    ];
+    for policies in of_pods.into_iter().flatten() {
+        deny_all_if_unsupported(policies, proxy);
+    }
+}
+
+/// A proxy without deny rules would read an audited deny as an allow rule, and report all other callers.
+fn remove_audited_denies(delta: &mut ProxyDelta) {
+    for item in &mut delta.upserts {
+        if let Some(Kind::Inbound(inbound)) = &mut item.kind {
+            let targets = inbound.ports.iter_mut().flat_map(|port| &mut port.targets);
+            remove_audited_denies_from(&mut inbound.access, targets.map(|target| &mut target.access));
+        }
+    }
+    if let Some(unlisted) = &mut delta.unlisted_access {
+        remove_audited_denies_from(
+            &mut unlisted.policies,
+            unlisted.pods.iter_mut().map(|pod| &mut pod.access),
+        );
+    }
+    let own = delta.own_access.iter_mut().map(|own| &mut own.policies);
+    for policies in own.chain(delta.mesh.iter_mut().map(|mesh| &mut mesh.access)) {
+        remove_audited_denies_from(policies, std::iter::empty());
+    }
+}
+
+/// Also removes the policies that have no other rule, and renumbers `references`, which are indexes into `policies`.
+fn remove_audited_denies_from<'a>(
+    policies: &mut Vec<AccessPolicy>,
+    references: impl Iterator<Item = &'a mut Vec<u32>>,
+) {
+    let (mut new_indexes, mut kept) = (Vec::new(), 0);
+    policies.retain_mut(|policy| {
+        let is_unchanged = is_enforced(policy) || policy.rules.is_empty();
+        policy.rules.retain(|rule| is_unchanged || rule.deny.is_none());
+        let is_kept = is_unchanged || !policy.rules.is_empty();
+        new_indexes.push(is_kept.then_some(kept));
+        kept += u32::from(is_kept);
+        is_kept
+    });
+    for indexes in references {
+        *indexes =
+            indexes.iter().filter_map(|index| *new_indexes.get(usize::try_from(*index).ok()?)?).collect();
+    }
+}
+
+/// Removes the rules of all enforced policies if the proxy cannot enforce one of them. Returns whether it did.
+fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool {
+    let is_unsupported = of_enforced(policies).into_iter().any(|feature| !has_feature(proxy, feature));
+    for policy in policies.iter_mut().filter(|policy| is_unsupported && is_enforced(policy)) {
+        policy.rules.clear();
+        policy.required_features.clear();
+    }
+    is_unsupported
+}
+
+/// Removes `failoverOnErrors` and `affinity.sessionCookie` from the route tables. A proxy refuses a table with an unknown field,
+/// and with it the whole service.
+fn remove_traffic_policy_v2_fields(delta: &mut ProxyDelta) {
+    for routing in delta.upserts.iter_mut().filter_map(|item| routing_of(item.kind.as_mut()?)) {
+        if let Some(table) = without_v2_fields(&routing.table) {
+            routing.table = table;
+        }
+    }
+}
+
+fn routing_of(item: &mut Kind) -> Option<&mut Routing> {
+    match item {
+        Kind::Outbound(outbound) => outbound.routing.as_mut(),
+        Kind::Local(destination) => match destination.kind.as_mut()? {
+            local_destination::Kind::Service(service) => service.routing.as_mut(),
+            _ => None,
+        },
+        Kind::Inbound(_) | Kind::Peer(_) => None,
+    }
+}
+
+/// The encoded table without the fields; `None` if it needs no change.
+fn without_v2_fields(table: &[u8]) -> Option<Vec<u8>> {
+    // This runs for each proxy. So most tables are not parsed, and the others only as JSON, which compiles no regular expression.
+    let text = str::from_utf8(table).ok()?;
+    if !text.contains("failoverOnErrors") && !text.contains("sessionCookie") {
+        return None;
+    }
+    let mut table: Value = serde_json::from_str(text).ok()?;
+    let spec = table.pointer_mut("/policy/spec")?.as_object_mut()?;
+    spec.remove("failoverOnErrors");
+    if spec.get("affinity").is_some_and(|affinity| affinity.get("sessionCookie").is_some()) {
+        spec.remove("affinity");
+    }
+    Some(table.to_string().into_bytes())
+}
+
+/// A version 1 proxy rejects a cluster name of more than 40 characters. It gets what it would get without those clusters.
+fn remove_long_cluster_names(delta: &mut ProxyDelta) {
+    let mut removed_imports = Vec::new();
+    delta.upserts.retain_mut(|item| match &mut item.kind {
+        Some(Kind::Outbound(outbound)) => {
+            let Some(import) = &mut outbound.import else { return true };
+            let has_exporters = downgrade_import(import);
+            if !has_exporters {
+                removed_imports.extend(import.service.clone());
+            }
+            has_exporters
+        }
+        Some(Kind::Inbound(inbound)) => {
+            inbound.importers.retain(|name| is_short(name));
+            true
+        }
+        Some(Kind::Peer(peer)) => is_short(&peer.name),
+        Some(Kind::Local(_)) | None => true,
+    });
+    delta.deletes.retain(|key| match &key.kind {
+        Some(Key::Peer(name)) => is_short(name),
+        _ => true,
+    });
+    delta.deletes.extend(
+        removed_imports.into_iter().map(|service| ProxyItemKey { kind: Some(Key::Outbound(service)) }),
+    );
+}
+
+#[cfg(test)]
+mod tests;
