@@ -1,6 +1,7 @@
 //! The proxy's control connections: configuration and diagnostic queries from its agent, and probes and endpoint discovery at
 //! the gateways of other clusters.
 
+mod applier;
 mod config_stream;
 pub(crate) mod discovery;
 pub(crate) mod endpoint_discovery;

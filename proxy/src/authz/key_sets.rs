@@ -42,6 +42,19 @@ pub(crate) struct Refresh {
     pub(crate) is_first_fetch: bool,
 }
 
+/// The key sets after a delta; `None` if it does not change them. Fetched keys stay if the agent has none, or if a new
+/// stream begins with older ones, as after a change of the replica.
+pub(crate) fn merge(stored: Option<&wire::KeySets>, delta: &wire::ProxyDelta) -> Option<wire::KeySets> {
+    let newer = |sent: &wire::KeySet| {
+        let own = stored.and_then(|stored| stored.sets.iter().find(|own| own.id == sent.id));
+        own.filter(|own| sent.jwks.is_empty() || delta.full && sent.expires_ms < own.expires_ms)
+            .unwrap_or(sent)
+            .clone()
+    };
+    let sets = delta.key_sets.iter().flat_map(|sent| &sent.sets).map(newer).collect();
+    (delta.key_sets.is_some() || delta.full && stored.is_some()).then_some(wire::KeySets { sets })
+}
+
 impl KeyStore {
     /// The keys with this ID, unless they have expired.
     pub(crate) fn get(&self, id: &str, now: Millis) -> Option<Arc<KeySet>> {
@@ -49,29 +62,9 @@ impl KeyStore {
         sets.get(id).filter(|set| set.message.expires_ms.is_none_or(|expires| now.0 < expires))?.keys.clone()
     }
 
-    /// Whether a set differs from the stored one at most in its expiry.
-    pub(crate) fn has_same_keys(&self, set: &wire::KeySet) -> bool {
-        self.sets.load().get(&set.id).is_some_and(|own| own.message.jwks == set.jwks)
-    }
-
-    /// The key sets after a delta; `None` if it does not change them. Fetched keys stay if the agent has none, or if a new
-    /// stream begins with older ones, as after a change of the replica.
-    pub(crate) fn merged(&self, delta: &wire::ProxyDelta) -> Option<wire::KeySets> {
-        let stored = self.sets.load();
-        let newer = |sent: &wire::KeySet| {
-            let own = stored.get(&sent.id).map(|own| &own.message);
-            own.filter(|own| sent.jwks.is_empty() || delta.full && sent.expires_ms < own.expires_ms)
-                .unwrap_or(sent)
-                .clone()
-        };
-        let sets = delta.key_sets.iter().flat_map(|sent| &sent.sets).map(newer).collect();
-        (delta.key_sets.is_some() || delta.full && !stored.is_empty()).then_some(wire::KeySets { sets })
-    }
-
-    /// The key sets as they are saved; `None` if there are none.
-    pub(crate) fn to_wire(&self) -> Option<wire::KeySets> {
-        let sets: Vec<_> = self.sets.load().values().map(|own| own.message.clone()).collect();
-        (!sets.is_empty()).then_some(wire::KeySets { sets })
+    #[cfg(test)]
+    pub(crate) fn to_wire(&self) -> wire::KeySets {
+        wire::KeySets { sets: self.sets.load().values().map(|own| own.message.clone()).collect() }
     }
 
     /// Replaces all key sets.

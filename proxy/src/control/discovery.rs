@@ -2,18 +2,14 @@
 //! applied versions and probe results.
 //!
 //! A lost stream is reopened after a backoff with full jitter, and the last configuration stays in use. An agent outage
-//! affects only the mapping of source addresses to workloads, and lookups of local addresses.
+//! affects only the mapping of source addresses to workloads, and lookups of local addresses. `applier` puts the deltas into effect.
 
 use crate::config::builder::SnapshotBuilder;
-use crate::config::encoded::{EncodedImports, SplitDelta};
-use crate::config::items::ingress::IngressItems;
-use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems, item_key};
 use crate::config::persist::ConfigStore;
-use crate::config::rollback_guard;
+use crate::config::saved::ApplyError;
 use crate::config::snapshot::SharedConfig;
-use crate::config::write_ahead::{AppliedConfig, SavedTargets};
+use crate::control::applier::ConfigApplier;
 use crate::control::config_stream::{self, Reply};
-use crate::control::import_lookups::UnconfirmedImports;
 use crate::control::initial_sync::InitialSync;
 use crate::control::lane_probe::ProbeRound;
 use crate::control::queries::ProxyQueryHandler;
@@ -22,11 +18,6 @@ use crate::inbound::capture::InboundCapture;
 use crate::io::drain::Drain;
 use crate::telemetry::connection_stats::StatsReporter;
 use crate::telemetry::metrics::ProxyMetrics;
-use bytes::Bytes;
-use prost::Message;
-use sealane_core::name::{ClusterName, NameError};
-use sealane_core::time::Revision;
-use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::{Wire, field};
@@ -35,12 +26,10 @@ use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{Backoff, Jitter};
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -65,17 +54,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const AUDIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often connection stats are reported to the agent.
 const STATS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum interval between saves of changes that exclude no caller.
-const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay before a failed save is retried, as on a full disk.
-const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
-
-/// The error of a proxy with `--mesh` whose agent lacks the feature `local-calls`.
-const AGENT_TOO_OLD: &str =
-    "this pod is meshed, but the agent does not support local calls: upgrade the agent";
-/// The error of a proxy with `--mesh` whose pod is not meshed.
-const POD_NOT_MESHED: &str =
-    "it accepts no connections, because it has --mesh, but its pod lacks the label sealane.dev/mesh=sidecar";
 
 /// The reason why the config stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -84,70 +62,23 @@ enum ConfigStreamError {
     Rpc(#[from] tonic::Status),
     #[error("the agent ended the stream")]
     Ended,
-    #[error("the agent sent an invalid message: {0}")]
-    Invalid(#[from] InvalidMessage),
-    #[error("the agent sent an invalid name: {0}")]
-    Name(#[from] NameError),
-    #[error(transparent)]
-    Incompatible(#[from] hello::IncompatibleProtocol),
     #[error("the agent's stream did not begin with a Welcome message")]
     NoWelcome,
     #[error("the agent is not reading this proxy's reports")]
     Stuck,
-    #[error("the agent is at revision {found}, but this proxy already uses the newer {current}")]
-    Behind { found: Revision, current: Revision },
+    #[error(transparent)]
+    Rejected(#[from] ApplyError),
 }
 
-/// A parsed delta, with the original form of the fields that are saved.
-struct CheckedDelta {
-    change: ConfigDelta,
-    mesh: Option<wire::MeshConfig>,
-    own_access: Option<wire::OwnAccess>,
-    unlisted_access: Option<wire::UnlistedAccess>,
-    own_egress: Option<wire::OwnEgress>,
-    /// All key sets, if the delta may change them.
-    key_sets: Option<wire::KeySets>,
-    authorizers: Option<wire::AuthorizerServices>,
-}
-
-/// Receives the configuration from the agent, applies it and saves it.
+/// Runs the config stream: receives deltas and queries, and sends the proxy's reports.
 #[derive(Debug)]
 pub(crate) struct DiscoveryClient {
     channel: Channel,
     hello: wire::ProxyHello,
     current: Arc<SharedConfig>,
     metrics: Arc<ProxyMetrics>,
-    store: Option<ConfigStore>,
-    builder: SnapshotBuilder,
+    applier: ConfigApplier,
     stats_reporter: Option<StatsReporter>,
-    /// The items in use, except the imports.
-    items: BTreeMap<ConfigKey, wire::ProxyItem>,
-    imports: EncodedImports,
-    rejected: RejectedItems,
-    unconfirmed_imports: UnconfirmedImports,
-    /// The `MeshConfig` of the last delta, as it is saved.
-    mesh: Option<wire::MeshConfig>,
-    /// The policies of pods in the last delta.
-    own_access: Option<wire::OwnAccess>,
-    unlisted_access: Option<wire::UnlistedAccess>,
-    /// The last EgressPolicies that any agent sent. So they stay in use after a rollback to an agent without them.
-    own_egress: Option<wire::OwnEgress>,
-    /// The authorizers' Services, as they are saved.
-    authorizers: Option<wire::AuthorizerServices>,
-    /// Why `mesh` is invalid; empty if it is valid.
-    mesh_error: String,
-    /// Whether the proxy runs with `--mesh`.
-    requires_mesh: bool,
-    /// Whether the last delta lacked the `MeshConfig` that this proxy requires.
-    keeps_last_mesh: bool,
-    welcome: wire::ProxyWelcome,
-    applied: (u64, Revision),
-    /// When the next batch of changes is saved; `None` if there are none.
-    save_at: Option<Instant>,
-    /// The targets that may be on disk, including those of a running save.
-    saved_targets: SavedTargets,
-    /// The running save, if there is one. It returns the targets that it wrote, or `None` if it failed.
-    saving: JoinSet<Option<SavedTargets>>,
     welcomed: CancellationToken,
     initial_sync: watch::Sender<InitialSync>,
     app_ports: InboundCapture,
@@ -169,28 +100,10 @@ impl DiscoveryClient {
         DiscoveryClient {
             channel,
             hello,
+            applier: ConfigApplier::new(builder, Arc::clone(&current), Arc::clone(&metrics), store),
             current,
             metrics,
-            store,
-            builder,
             stats_reporter: None,
-            items: BTreeMap::new(),
-            imports: EncodedImports::new(),
-            rejected: RejectedItems::default(),
-            unconfirmed_imports: UnconfirmedImports::default(),
-            mesh: None,
-            own_access: None,
-            unlisted_access: None,
-            own_egress: None,
-            authorizers: None,
-            mesh_error: String::new(),
-            requires_mesh: false,
-            keeps_last_mesh: false,
-            welcome: wire::ProxyWelcome::default(),
-            applied: (0, Revision::default()),
-            save_at: None,
-            saved_targets: SavedTargets::default(),
-            saving: JoinSet::new(),
             welcomed: CancellationToken::new(),
             initial_sync: watch::Sender::default(),
             app_ports: InboundCapture::DISABLED,
@@ -217,7 +130,7 @@ impl DiscoveryClient {
     /// Sets whether the proxy runs with `--mesh`. It then keeps its last mesh configuration if the agent sends none, and
     /// reports an agent without support for local calls as an error.
     pub(crate) fn set_requires_mesh(&mut self, requires_mesh: bool) {
-        self.requires_mesh = requires_mesh;
+        self.applier.saved.requires_mesh = requires_mesh;
     }
 
     /// Enables reports of connection stats, if the agent supports them.
@@ -243,16 +156,7 @@ impl DiscoveryClient {
 
     /// Applies the saved configuration, if there is one.
     pub(crate) fn restore(&mut self) {
-        let Some((welcome, delta)) = self.store.as_ref().and_then(ConfigStore::load) else { return };
-        for address in delta.rest.upserts.iter().filter_map(crate::config::items::local_address) {
-            self.current.subscriptions.acquire(address);
-        }
-        match self.welcome(welcome).and_then(|()| self.apply(delta)) {
-            Ok(_) => {
-                tracing::info!(version = self.applied.0, revision = %self.applied.1, "using the saved configuration")
-            }
-            Err(error) => tracing::warn!(%error, "cannot use the saved configuration"),
-        }
+        self.applier.restore();
     }
 
     /// Runs the config stream from the agent forever, reconnecting as needed, and sends the agent the results of probing
@@ -266,61 +170,15 @@ impl DiscoveryClient {
             let Err(error) = self.stream(&mut probes).await;
             let code = if let ConfigStreamError::Rpc(status) = &error { Some(status.code()) } else { None };
             self.set_initial_sync(InitialSync::after_failure(code, began.elapsed()));
-            self.current.origins.agent_disconnected();
-            self.builder.set_can_look_up(false);
-            if self.current.load().can_look_up {
-                self.builder.start_reconnect_grace_period();
-                self.current.store(self.builder.snapshot());
-            }
+            self.applier.disconnect();
             self.metrics.agent_connected.set(0);
             if began.elapsed() > BACKOFF_RESET_AGE {
                 backoff.reset();
             }
             let failures = backoff.failures();
             tracing::warn!(%error, failures, "no config stream from the agent; the last configuration stays in use");
-            self.save().await;
-            self.with_fallback(tokio::time::sleep(backoff.next_delay())).await;
-        }
-    }
-
-    /// Applies the imports from a worker's supervisor and the endpoints from gateways, until `end` is ready.
-    async fn with_fallback<T>(&mut self, end: impl Future<Output = T>) -> T {
-        let mut end = pin!(end);
-        loop {
-            tokio::select! {
-                output = &mut end => return output,
-                result = self.current.endpoint_watches.next_result() => self.builder.apply_discovered(result, &self.current),
-                imports = self.current.subscriptions.next_fallback_imports() => self.apply_fallback(imports),
-            }
-        }
-    }
-
-    /// Adds the imports that the proxy lacks.
-    fn apply_fallback(&mut self, mut upserts: Vec<wire::ProxyItem>) {
-        upserts.retain(
-            |item| matches!(item_key(item), Some(ConfigKey::Outbound(it)) if !self.imports.contains_key(&it)),
-        );
-        let change = match ConfigDelta::parse(wire::ProxyDelta { upserts, ..self.empty_delta() }) {
-            Ok(change) => change,
-            Err(error) => return tracing::warn!(%error, "ignoring invalid imports from the supervisor"),
-        };
-        self.unconfirmed_imports.add_fallback(&change);
-        self.update_items(&change);
-        self.current.store(self.builder.apply(change));
-    }
-
-    /// A delta that changes nothing.
-    fn empty_delta(&self) -> wire::ProxyDelta {
-        let current = self.current.load();
-        wire::ProxyDelta {
-            version: self.applied.0,
-            revision: Some(self.applied.1.to_wire()),
-            mtls: current.mtls.wire_value(),
-            gateway_drain_s: current.gateway_drain,
-            mesh: self.mesh.clone(),
-            own_access: self.own_access.clone(),
-            unlisted_access: self.unlisted_access.clone(),
-            ..wire::ProxyDelta::default()
+            self.applier.save().await;
+            self.applier.run_until(tokio::time::sleep(backoff.next_delay())).await;
         }
     }
 
@@ -334,16 +192,12 @@ impl DiscoveryClient {
         let hello =
             Request::Hello(wire::ProxyHello { local_subscriptions, ..self.hello_with_mesh_features() });
         let outgoing = tokio_stream::once(wire::ProxyRequest { kind: Some(hello) }).chain(requests);
-        let mut replies = self.with_fallback(config_stream::watch(self.channel.clone(), outgoing)).await?;
-        match self.with_fallback(replies.message()).await? {
-            Some(Reply::Welcome(welcome)) => self.welcome(*welcome)?,
+        let mut replies =
+            self.applier.run_until(config_stream::watch(self.channel.clone(), outgoing)).await?;
+        match self.applier.run_until(replies.message()).await? {
+            Some(Reply::Welcome(welcome)) => self.applier.connect(*welcome)?,
             _ => return Err(ConfigStreamError::NoWelcome),
         }
-        tracing::info!(cluster = self.welcome.cluster, "config stream from the agent established");
-        if self.is_agent_too_old() {
-            tracing::error!("{AGENT_TOO_OLD}");
-        }
-        self.builder.set_can_look_up(self.agent_has(hello::FEATURE_LOCAL_CALLS));
         self.metrics.agent_connected.set(1);
         self.welcomed.cancel();
         Ok(replies)
@@ -352,20 +206,16 @@ impl DiscoveryClient {
     /// Tells the agent about `--mesh`, so that it keeps answering lookups after the pod leaves the mesh.
     fn hello_with_mesh_features(&self) -> wire::ProxyHello {
         let mut message = self.hello.clone();
-        if self.requires_mesh {
+        if self.applier.saved.requires_mesh {
             let features = &mut message.hello.get_or_insert_default().features;
             features.push(FEATURE_REQUIRES_MESH.to_owned());
-            features.extend(self.mesh.is_some().then(|| FEATURE_HAS_MESH_CONFIG.to_owned()));
+            features.extend(self.applier.saved.has_mesh().then(|| FEATURE_HAS_MESH_CONFIG.to_owned()));
         }
         message
     }
 
     fn agent_has(&self, feature: &str) -> bool {
-        self.welcome.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, feature))
-    }
-
-    fn is_agent_too_old(&self) -> bool {
-        self.requires_mesh && !self.agent_has(hello::FEATURE_LOCAL_CALLS)
+        self.applier.saved.agent_has(feature)
     }
 
     fn send_stats(&mut self, requests: &mpsc::Sender<wire::ProxyRequest>) -> Result<(), ConfigStreamError> {
@@ -414,7 +264,7 @@ impl DiscoveryClient {
         let mut drain_reported = false;
         let accepts_stats = self.agent_has(hello::FEATURE_SUMMARIES);
         if let Some(stats_reporter) = &mut self.stats_reporter {
-            stats_reporter.reset(&self.welcome);
+            stats_reporter.reset(&self.applier.saved.welcome);
         }
         if accepts_stats {
             self.send_stats(&requests)?;
@@ -424,11 +274,11 @@ impl DiscoveryClient {
             if let Some(applied) = report.due(Instant::now()) {
                 send(&requests, Request::Applied(applied))?;
             }
-            let save_at = self.save_at.filter(|_| self.saving.is_empty());
             tokio::select! {
                 reply = replies.message() => match reply?.ok_or(ConfigStreamError::Ended)? {
                     Reply::Delta(delta) => {
-                        report.applied = Some(self.receive(*delta).await?);
+                        self.applier.receive(*delta).await?;
+                        report.applied = Some(self.report());
                         self.set_initial_sync(InitialSync::Done);
                         has_delta = true;
                     }
@@ -458,173 +308,26 @@ impl DiscoveryClient {
                 }
                 _ = stats_timer.tick(), if accepts_stats => self.send_stats(&requests)?,
                 () = &mut subscribing, if has_delta && answers_lookups => return Err(ConfigStreamError::Ended),
-                result = self.current.endpoint_watches.next_result() => self.builder.apply_discovered(result, &self.current),
-                imports = subscribed.next_fallback_imports() => self.apply_fallback(imports),
+                () = self.applier.run_once() => {}
                 refresh = self.current.key_sets.next_refresh() => send(&requests, Request::RefreshKeys(refresh))?,
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;
                 }
-                () = tokio::time::sleep_until(save_at.unwrap_or_else(Instant::now)), if save_at.is_some() => self.start_save(),
-                Some(result) = self.saving.join_next() => self.record_save(result),
             }
         }
-    }
-
-    fn welcome(&mut self, welcome: wire::ProxyWelcome) -> Result<(), ConfigStreamError> {
-        let theirs = welcome.hello.clone().unwrap_or_default();
-        hello::negotiate(&hello::hello(None), &theirs)?;
-        self.builder.set_cluster(ClusterName::parse(&welcome.cluster)?);
-        self.builder.set_on_kubernetes(welcome.on_kubernetes);
-        self.builder.set_locality(field::optional(welcome.locality.clone(), "locality")?.unwrap_or_default());
-        self.metrics.sinks.configure(&welcome);
-        self.welcome = welcome;
-        Ok(())
-    }
-
-    /// Applies a delta from the agent. One that may exclude a caller is saved first.
-    async fn receive(
-        &mut self,
-        delta: impl Into<SplitDelta>,
-    ) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let SplitDelta { imports, rest: mut delta } = delta.into();
-        if !self.agent_has(hello::FEATURE_DENY_RULES) {
-            rollback_guard::apply(&mut delta, self.empty_delta(), self.items.values());
-        }
-        delta.own_egress.take_if(|sent| self.own_egress.as_ref() == Some(&*sent));
-        let write_ahead = self.store.as_ref().and_then(|_| {
-            let (items, saved_targets, keys) = (&self.items, &self.saved_targets, &self.current.key_sets);
-            AppliedConfig { settings: self.empty_delta(), items, saved_targets, keys }.write_ahead(&delta)
-        });
-        let checked = self.check(SplitDelta { imports, rest: delta })?;
-        if let Some(mut saved) = write_ahead {
-            saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
-            saved.key_sets = checked.key_sets.clone().or_else(|| self.current.key_sets.to_wire());
-            saved.authorizers =
-                saved.authorizers.or_else(|| self.authorizers.clone().filter(|_| !checked.change.full));
-            let ingress = checked.change.ingress.as_ref().or(self.builder.ingress_items()).cloned();
-            self.finish_save().await;
-            self.start_write(saved, self.write_ahead_imports(&checked.change), ingress, true);
-            self.finish_save().await;
-        }
-        self.commit(checked)
-    }
-
-    /// The encoded imports to save before `change` is applied: its own, and those in use that it does not replace.
-    fn write_ahead_imports(&self, change: &ConfigDelta) -> Vec<Bytes> {
-        let mut kept = self.imports.clone();
-        for key in change.upserted_keys().chain(change.rejected.iter().filter_map(|(key, _)| key.clone())) {
-            if let ConfigKey::Outbound(service) = key {
-                kept.remove(&service);
-            }
-        }
-        kept.into_values().chain(change.imports.values().cloned()).collect()
-    }
-
-    /// Applies a delta without saving it first.
-    fn apply(&mut self, delta: impl Into<SplitDelta>) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        self.commit(self.check(delta.into())?)
-    }
-
-    fn check(&self, delta: SplitDelta) -> Result<CheckedDelta, ConfigStreamError> {
-        let SplitDelta { imports, rest: mut delta } = delta;
-        let (mesh, own_access, unlisted_access) =
-            (delta.mesh.clone(), delta.own_access.clone(), delta.unlisted_access.clone());
-        let key_sets = self.current.key_sets.merged(&delta);
-        let (authorizers, own_egress) = (delta.authorizers.clone(), delta.own_egress.clone());
-        let ingress = delta
-            .ingress
-            .take()
-            .map(|sent| IngressItems::merge(self.builder.ingress_items(), sent, delta.full));
-        let change = ConfigDelta { imports, ingress: ingress.transpose()?, ..ConfigDelta::parse(delta)? };
-        // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
-        // federation servers are unreachable.
-        if change.full && change.revision < self.applied.1 {
-            return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
-        }
-        Ok(CheckedDelta { change, mesh, own_access, unlisted_access, own_egress, key_sets, authorizers })
-    }
-
-    fn commit(&mut self, checked: CheckedDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let CheckedDelta { mut change, mesh, own_access, unlisted_access, own_egress, key_sets, authorizers } =
-            checked;
-        if change.authorizers.is_some() {
-            self.authorizers = authorizers;
-            self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
-        }
-        if let Some(key_sets) = key_sets {
-            self.current.key_sets.store(key_sets);
-            self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
-        }
-        (self.own_access, self.unlisted_access) = (own_access, unlisted_access);
-        self.own_egress = own_egress.or(self.own_egress.take());
-        self.update_mesh(mesh, &mut change);
-        subscriptions::record_answers(&self.current.subscriptions, &mut change);
-        if change.full && change.mesh.is_some() && !change.keeps_last_mesh {
-            subscriptions::keep_subscribed_answers(&self.current.subscriptions, &self.items, &mut change)?;
-        }
-        if change.mesh.as_ref().is_some_and(|mesh| mesh.import_ranges.is_some()) {
-            let unanswered = self.current.subscriptions.unanswered();
-            self.unconfirmed_imports.reconcile(
-                &self.current.load(),
-                &self.imports,
-                &unanswered,
-                &mut change,
-            )?;
-        }
-        self.rejected.update(&change);
-        if !change.rejected.is_empty() {
-            let error = self.rejected.error();
-            tracing::error!(error, "ignoring items from the agent that this proxy does not understand");
-        }
-        self.update_items(&change);
-        let applied = (change.version, change.revision);
-        let (full, origins) = (change.full, change.origins.take());
-        let snapshot = self.builder.apply(change);
-        tracing::debug!(version = applied.0, revision = %applied.1, outbound = snapshot.outbound.len(),
-            inbound = snapshot.inbound.len(), peers = snapshot.peers.len(), "applied a configuration");
-        self.current.store(snapshot);
-        self.current.subscriptions.finish_deletes();
-        // Update the mapping of source addresses to workloads only after the config snapshot, so that no caller is trusted
-        // at a gateway port whose target is outdated.
-        if full || origins.is_some() {
-            self.current.origins.apply(origins.unwrap_or_default(), full);
-        }
-        self.applied = applied;
-        self.metrics.config_version.set(i64::try_from(applied.0).unwrap_or(i64::MAX));
-        Ok(self.report())
     }
 
     /// Builds the status report for the agent: the applied config version, errors and denied calls.
     fn report(&self) -> wire::ProxyApplied {
-        let (version, revision) = self.applied;
-        let lacks_mesh = self.requires_mesh && self.mesh.is_none() && version > 0;
-        let waits_for = match (self.is_agent_too_old(), lacks_mesh) {
-            (true, _) => AGENT_TOO_OLD,
-            (false, true) => POD_NOT_MESHED,
-            (false, false) => "",
-        };
-        let errors = [
-            rollback_guard::error(self.own_access.as_ref()).unwrap_or_default().to_owned(),
-            self.rejected.error(),
-            self.mesh_error.clone(),
-            self.builder
-                .ingress_items()
-                .and_then(IngressItems::error)
-                .map(ToString::to_string)
-                .unwrap_or_default(),
-            waits_for.to_owned(),
-            self.current.bind_status.borrow().error.clone(),
-        ];
-        let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
         wire::ProxyApplied {
-            revision: Some(revision.to_wire()),
-            version,
-            error,
+            revision: Some(self.applier.saved.revision().to_wire()),
+            version: self.applier.saved.version(),
+            error: self.applier.error(),
             capture: self.capture_gap().unwrap_or_default(),
             judged: self.metrics.authz_audit.report(),
             bypass: self.metrics.capture_test.bypass().to_owned(),
             draining: self.drain.leaving(),
-            unlisted_pods: self.builder.unlisted_pods(),
+            unlisted_pods: self.applier.unlisted_pods(),
         }
     }
 
@@ -633,125 +336,6 @@ impl DiscoveryClient {
         let current = (!matches!(self.hello.role(), wire::Role::Gateway | wire::Role::Ingress))
             .then(|| self.current.load())?;
         self.app_ports.enforcement_gap(current.mtls, &current.own_access.table())
-    }
-
-    fn update_mesh(&mut self, mesh: Option<wire::MeshConfig>, change: &mut ConfigDelta) {
-        // Without a mesh configuration, every local call would be plaintext.
-        if let Some(last) = self.mesh.as_ref().filter(|_| self.requires_mesh && mesh.is_none()) {
-            change.keep_last_mesh(last.clone());
-            if !std::mem::replace(&mut self.keeps_last_mesh, true) {
-                tracing::warn!(
-                    "the agent sent no mesh configuration; the last one stays in use, and lookups fail"
-                );
-            }
-            return;
-        }
-        self.keeps_last_mesh = false;
-        if self.mesh == mesh {
-            return;
-        }
-        self.mesh = mesh;
-        self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
-        let error = change.mesh.as_ref().and_then(|mesh| mesh.error.as_ref());
-        self.mesh_error = error.map(ToString::to_string).unwrap_or_default();
-        if let Some(error) = error {
-            tracing::error!(%error, "refusing inbound local calls, because the mesh configuration is invalid");
-        }
-    }
-
-    fn update_items(&mut self, change: &ConfigDelta) {
-        if change.full {
-            self.imports.clear();
-            self.items.retain(|key, _| change.keeps_last_mesh && matches!(key, ConfigKey::Local(_)));
-        }
-        for key in change.deletes.iter().chain(change.rejected.iter().filter_map(|(key, _)| key.as_ref())) {
-            match key {
-                ConfigKey::Outbound(service) => drop(self.imports.remove(service)),
-                _ => drop(self.items.remove(key)),
-            }
-        }
-        for (key, _, message) in &change.upserts {
-            match key {
-                ConfigKey::Outbound(service) => {
-                    drop(self.imports.insert(service.clone(), message.encode_to_vec().into()))
-                }
-                _ => drop(self.items.insert(key.clone(), message.clone())),
-            }
-        }
-        self.imports
-            .extend(change.imports.iter().map(|(service, encoded)| (service.clone(), encoded.clone())));
-        // Do not save the configuration to disk if only the revision changed: after a restart the proxy just requests it
-        // again.
-        let current = self.current.load();
-        if change.full
-            || (change.mtls, change.gateway_drain) != (current.mtls, current.gateway_drain)
-            || change.ingress.is_some()
-            || !change.upserts.is_empty()
-            || !change.imports.is_empty()
-            || !change.deletes.is_empty()
-            || !change.rejected.is_empty()
-        {
-            self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
-        }
-    }
-
-    /// Saves the changes since the last batch.
-    async fn save(&mut self) {
-        self.finish_save().await;
-        self.start_save();
-        self.finish_save().await;
-    }
-
-    /// Starts to save the changes since the last batch, so that no delta waits for the disk. No other save may be running.
-    fn start_save(&mut self) {
-        // Clear the deadline even without a store, or it would wake the stream forever.
-        if self.save_at.take().is_some() && self.store.is_some() {
-            let upserts = self.items.values().cloned().collect();
-            let (key_sets, authorizers) = (self.current.key_sets.to_wire(), self.authorizers.clone());
-            let delta = wire::ProxyDelta { full: true, upserts, key_sets, authorizers, ..self.empty_delta() };
-            let imports = self.imports.values().cloned().collect();
-            self.start_write(delta, imports, self.builder.ingress_items().cloned(), false);
-        }
-    }
-
-    /// Replaces the saved configuration. If that fails, it is retried later, and a file that may admit excluded callers is deleted.
-    fn start_write(
-        &mut self,
-        mut delta: wire::ProxyDelta,
-        imports: Vec<Bytes>,
-        ingress: Option<IngressItems>,
-        excludes_callers: bool,
-    ) {
-        let Some(store) = self.store.clone() else { return };
-        delta.own_egress = delta.own_egress.or_else(|| self.own_egress.clone());
-        let (welcome, targets) = (self.welcome.clone(), SavedTargets::of(&delta));
-        let must_replace = excludes_callers || self.saved_targets.has_outdated_address(&targets);
-        self.saved_targets.extend(&targets);
-        self.saving.spawn_blocking(move || {
-            let is_saved = store.save(&welcome, delta, &imports, ingress.as_ref());
-            if must_replace && !is_saved {
-                store.delete();
-            }
-            is_saved.then_some(targets)
-        });
-    }
-
-    async fn finish_save(&mut self) {
-        if let Some(result) = self.saving.join_next().await {
-            self.record_save(result);
-        }
-    }
-
-    fn record_save(&mut self, result: Result<Option<SavedTargets>, JoinError>) {
-        match result {
-            Ok(Some(targets)) => self.saved_targets = targets,
-            Ok(None) => self.save_at = Some(Instant::now() + SAVE_RETRY_DELAY),
-            Err(error) if error.is_panic() => {
-                tracing::error!("the thread that saves the configuration failed")
-            }
-            // The runtime is shutting down.
-            Err(_) => {}
-        }
     }
 }
 

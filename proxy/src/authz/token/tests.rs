@@ -25,7 +25,7 @@ pub(crate) fn bearer(key: &TestKey, scope: &str, expires: u64) -> String {
 pub(crate) fn send_keys(store: &KeyStore, jwks: &str, expires_ms: Option<u64>) {
     let sets = vec![wire::KeySet { id: "keys".to_owned(), jwks: jwks.into(), expires_ms }];
     let delta = wire::ProxyDelta { full: true, key_sets: Some(wire::KeySets { sets }), ..Default::default() };
-    store.store(store.merged(&delta).unwrap());
+    store.store(crate::authz::key_sets::merge(Some(&store.to_wire()), &delta).unwrap());
 }
 
 #[derive(Default)]
