@@ -8,13 +8,13 @@ use crate::field::{Field, InputObject};
 use crate::inventory::Inventory;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
-use crate::rule_json::rule_json;
+use crate::rule_spec::rule_spec;
 use crate::scope::PodScope;
 use crate::scope_index::ScopeIndex;
-use sealane_route::access::{AccessRule, PathPattern};
-use serde_json::{Value, json};
+use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
+use sealane_route::spec::{AccessPolicySpec, MAX_LIST_ITEMS, PodMtlsMode, to_json};
+use serde_json::Value;
 
-const MAX_RULES_PER_POLICY: usize = 64;
 /// The most rules of one source, which may multiply its callers by its operations.
 pub(crate) const MAX_RULES: usize = 1024;
 /// An empty list of rules is invalid, so a policy that admits nobody names this identity. No cluster can have its domain.
@@ -133,11 +133,15 @@ impl<'a> AccessPolicy<'a> {
     fn manifests(&self, inventory: &Inventory<'_>) -> Vec<Value> {
         let nobody = [AccessRule::for_identities(vec![NOBODY.to_owned()])];
         let rules = if self.rules.is_empty() { &nobody[..] } else { &self.rules };
-        // Only Strict keeps plaintext callers from bypassing allow rules.
-        let (mode, mtls) = (self.is_audit.then_some("Audit"), self.is_restrictive().then_some("Strict"));
-        let spec = |rules: &[AccessRule]| json!({"mode": mode, "mtls": mtls, "rules": rules.iter().map(rule_json).collect::<Value>()});
+        let spec = |rules: &[AccessRule]| AccessPolicySpec {
+            mode: self.is_audit.then_some(PolicyMode::Audit),
+            // Only Strict keeps plaintext callers from bypassing allow rules.
+            mtls: self.is_restrictive().then_some(PodMtlsMode::Strict),
+            rules: Some(rules.iter().map(rule_spec).collect()),
+            ..AccessPolicySpec::default()
+        };
         rules
-            .chunks(MAX_RULES_PER_POLICY)
+            .chunks(MAX_LIST_ITEMS)
             .map(|rules| policy_manifest(inventory, self.field.object, &self.scope, spec(rules)))
             .collect()
     }
@@ -147,9 +151,9 @@ fn policy_manifest(
     inventory: &Inventory<'_>,
     source: &InputObject,
     scope: &PodScope,
-    mut spec: Value,
+    spec: AccessPolicySpec,
 ) -> Value {
-    spec["podSelector"] = json!({"matchLabels": scope.labels, "matchExpressions": scope.expressions});
+    let spec = to_json(&AccessPolicySpec { pod_selector: Some(scope.selector()), ..spec });
     let namespace = scope.namespace.as_ref().unwrap_or(&inventory.options.agent_namespace);
     manifest(SEALANE_VERSION, "AccessPolicy", (namespace, &source.name), spec)
 }
@@ -240,7 +244,8 @@ impl<'a> AccessPolicies<'a> {
                     policy.field.object
                 )),
                 None => {
-                    let spec = json!({"mtls": if is_strict { "Strict" } else { "Permissive" }});
+                    let mtls = if is_strict { PodMtlsMode::Strict } else { PodMtlsMode::Permissive };
+                    let spec = AccessPolicySpec { mtls: Some(mtls), ..AccessPolicySpec::default() };
                     objects.extend(
                         Some(policy_manifest(inventory, field.object, scope, spec))
                             .filter(|it| check_manifest(field, it)),

@@ -12,13 +12,14 @@ use crate::scope::PodScope;
 use sealane_core::net::cidr::Cidr;
 use sealane_route::access::PolicyMode;
 use sealane_route::hostname::HostPattern;
-use serde_json::{Value, json};
+use sealane_route::spec::{
+    EgressPolicySpec, EgressProtocol, EgressRuleSpec, List, MAX_LIST_ITEMS, Port, to_json,
+};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of destinations in all allowlists together. Copies for many namespaces multiply the input.
 pub(crate) const MAX_DESTINATIONS: usize = 1_000_000;
-/// Longer lists are split, to stay within the limits of an EgressPolicy.
-const MAX_LIST_ITEMS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EgressTarget {
@@ -57,30 +58,36 @@ impl Allowlist<'_> {
     }
 
     /// Targets of one kind that have the same ports share a rule.
-    fn rules(&self) -> Vec<Value> {
+    fn rules(&self) -> Vec<EgressRuleSpec> {
         let mut ports_by_target = BTreeMap::<_, Vec<u16>>::new();
         for AllowedDestination { target, port } in &self.destinations {
             ports_by_target.entry(target).or_default().extend(port);
         }
         let mut groups = BTreeMap::<_, Vec<String>>::new();
         for (target, ports) in &ports_by_target {
-            let (field, protocol, text) = match target {
-                EgressTarget::Host(host) => ("hosts", None, host.to_string()),
-                EgressTarget::TcpHost(host) => ("hosts", Some("TCP"), host.to_string()),
-                EgressTarget::Addresses(range) => ("addresses", None, range.to_string()),
+            let (is_host, protocol, text) = match target {
+                EgressTarget::Host(host) => (true, None, host.to_string()),
+                EgressTarget::TcpHost(host) => (true, Some(EgressProtocol::Tcp), host.to_string()),
+                EgressTarget::Addresses(range) => (false, None, range.to_string()),
             };
             for ports in chunks(ports) {
-                groups.entry((field, protocol, ports)).or_default().push(text.clone());
+                groups.entry((is_host, protocol, ports)).or_default().push(text.clone());
             }
         }
-        let rules = groups.iter().flat_map(|(&(field, protocol, ports), targets)| {
-            chunks(targets).map(move |targets| json!({field: targets, "ports": ports, "protocol": protocol}))
+        let rules = groups.iter().flat_map(|(&(is_host, protocol, ports), targets)| {
+            chunks(targets).map(move |targets| {
+                let targets = List::from(targets.to_vec());
+                let (hosts, addresses) =
+                    if is_host { (targets, List::default()) } else { (List::default(), targets) };
+                let ports = ports.iter().copied().map(Port).collect();
+                EgressRuleSpec { hosts, addresses, ports, protocol, ..EgressRuleSpec::default() }
+            })
         });
         rules.collect()
     }
 }
 
-/// An empty list has one empty chunk.
+/// Splits a list, to stay within the limits of an EgressPolicy. An empty list has one empty chunk.
 fn chunks<T>(items: &[T]) -> impl Iterator<Item = &[T]> {
     items.chunks(MAX_LIST_ITEMS).chain(items.is_empty().then_some(items))
 }
@@ -161,10 +168,10 @@ fn add_policy(output: &mut Output<'_>, name: &str, list: &Allowlist<'_>) {
     }
     let namespace = list.pods.namespace.as_ref().unwrap_or(agent_namespace);
     for rules in chunks(&list.rules()) {
-        let spec = json!({
-            "podSelector": {"matchLabels": list.pods.labels, "matchExpressions": list.pods.expressions},
-            "mode": if list.is_enforced() { "Enforce" } else { "Audit" },
-            "rules": rules,
+        let spec = to_json(&EgressPolicySpec {
+            pod_selector: Some(list.pods.selector()),
+            mode: Some(list.mode),
+            rules: Some(rules.to_vec()),
         });
         let mut policy = manifest(SEALANE_VERSION, "EgressPolicy", (namespace, name), spec);
         if rules.is_empty() {

@@ -29,7 +29,7 @@ mod protocol;
 mod re2;
 mod retries;
 mod routes;
-mod rule_json;
+mod rule_spec;
 mod scope;
 mod scope_index;
 mod smi;

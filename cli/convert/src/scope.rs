@@ -23,6 +23,11 @@ impl PodScope {
         PodScope { namespace: Some(namespace.to_owned()), labels, expressions: Vec::new() }
     }
 
+    /// The value of `spec.podSelector`.
+    pub(crate) fn selector(&self) -> Value {
+        json!({"matchLabels": self.labels, "matchExpressions": self.expressions})
+    }
+
     pub(crate) fn may_overlap(&self, other: &PodScope) -> bool {
         #[cfg(test)]
         crate::tests::scale::count_comparison();

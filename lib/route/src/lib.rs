@@ -6,6 +6,7 @@
 //! - `access`: the one model of access rules: the `AccessTable` of a pod decides about its connections and requests, with
 //!   deny, token and authorizer rules (ADR 44).
 //! - `egress`: the `EgressTable` of a pod decides about its connections to addresses outside the cluster.
+//! - `spec`: the one type for the `spec` of an AccessPolicy, and that of an EgressPolicy, for readers and writers.
 //! - `redact`: hides the secret values of a `spec`, and describes the difference between two versions.
 //! - `findings`, `describe`: find shadowed rules, unusable backends and settings without effect in a compiled table;
 //!   describe objects in words.
@@ -29,6 +30,7 @@ pub mod object;
 pub mod policy;
 pub mod priority;
 pub mod redact;
+pub mod spec;
 pub mod table;
 pub mod validation;
 

@@ -5,7 +5,6 @@
 mod authorizer;
 mod authorizer_cycles;
 mod egress;
-mod fields;
 mod header;
 mod invalid;
 mod key_source;
@@ -24,6 +23,7 @@ pub use header::header_errors;
 pub use invalid::resembles_deny_key;
 pub use key_source::KeySource;
 pub use raw::AccessPolicyObject;
+pub use sealane_route::spec::PodMtlsMode;
 pub use selector::{PodLabels, PodSelector};
 pub use service_ports::DeniedServicePort;
 pub use subject::PolicySubject;
@@ -60,17 +60,6 @@ impl fmt::Display for PolicyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }
-}
-
-/// How plaintext callers are treated. Ordered from least to most strict.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PodMtlsMode {
-    /// Allow plaintext callers.
-    Permissive,
-    /// Allow and report plaintext callers.
-    Audit,
-    /// Reject plaintext callers.
-    Strict,
 }
 
 /// The fields of an AccessPolicy that the agent uses.

@@ -1,14 +1,12 @@
-//! Converts access policies for proxies, and parses their reports of denied callers.
+//! Lists access policies for proxies, and parses their reports of denied callers.
 
 use super::DenialDetail;
 use crate::index::policy::PodMtlsMode;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
-use sealane_proto::convert::{Wire, field};
-use sealane_proto::required_features;
-use sealane_route::access::{
-    AccessPolicy, AccessRule, AccessTable, Authorizer, AuthorizerProtocol, DenialCause, PolicyMode, TokenRule,
-};
+use sealane_proto::convert::field;
+use sealane_proto_policy::encode_access_policy;
+use sealane_route::access::{AccessPolicy, AccessTable, DenialCause};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -36,87 +34,13 @@ impl<'a> PolicyList<'a> {
     }
 
     pub(super) fn to_wire(&self) -> Vec<wire::AccessPolicy> {
-        self.0.iter().map(|access| policy(access)).collect()
+        self.0.iter().map(|access| encode_access_policy(access)).collect()
     }
 }
 
 /// The wire form of a pod's policies.
 pub(crate) fn policies(access: &AccessTable) -> Vec<wire::AccessPolicy> {
-    access.policies().iter().map(|access| policy(access)).collect()
-}
-
-pub(super) fn mode(mode: PolicyMode) -> wire::AccessMode {
-    match mode {
-        PolicyMode::Enforce => wire::AccessMode::Enforce,
-        PolicyMode::Audit => wire::AccessMode::Audit,
-    }
-}
-
-fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
-    let rules: Vec<_> = access.rules.iter().map(rule).collect();
-    let required_features = required_features::of_rules(&rules).into_iter().map(str::to_owned).collect();
-    wire::AccessPolicy { name: access.name.clone(), mode: mode(access.mode).into(), rules, required_features }
-}
-
-fn rule(rule: &AccessRule) -> wire::AccessRule {
-    let AccessRule {
-        identities,
-        clusters,
-        namespaces,
-        hosts,
-        addresses,
-        ports,
-        methods,
-        paths,
-        token,
-        authorizer,
-        action: _,
-    } = rule.clone();
-    let ports = ports.into_iter().map(u32::from).collect();
-    let hosts = hosts.iter().map(ToString::to_string).collect();
-    let addresses = addresses.iter().map(ToString::to_string).collect();
-    let paths = paths.iter().map(ToString::to_string).collect();
-    let (token, authorizer) = (token.as_deref().map(token_rule), authorizer.as_deref().map(self::authorizer));
-    let deny = rule
-        .is_deny()
-        .then(|| wire::DenyAction { exceptions: rule.exceptions().iter().map(self::rule).collect() });
-    wire::AccessRule {
-        identities,
-        clusters,
-        namespaces,
-        hosts,
-        addresses,
-        ports,
-        methods,
-        paths,
-        token,
-        authorizer,
-        deny,
-    }
-}
-
-fn token_rule(token: &TokenRule) -> wire::TokenRule {
-    let TokenRule { issuer, audiences, claims, key_set } = token.clone();
-    let claims = claims.into_iter().map(|(name, values)| (name, wire::ClaimValues { values })).collect();
-    wire::TokenRule { issuer, audiences, claims, key_set }
-}
-
-fn authorizer(authorizer: &Authorizer) -> wire::Authorizer {
-    let protocol = match authorizer.protocol {
-        AuthorizerProtocol::Grpc => wire::AuthorizerProtocol::Grpc,
-        AuthorizerProtocol::Http => wire::AuthorizerProtocol::Http,
-    };
-    wire::Authorizer {
-        service: Some(authorizer.service.to_wire()),
-        is_import: authorizer.is_import,
-        port: authorizer.port.into(),
-        protocol: protocol.into(),
-        timeout_ms: u32::try_from(authorizer.timeout.as_millis()).unwrap_or(u32::MAX),
-        path_prefix: authorizer.path_prefix.clone(),
-        request_headers: authorizer.request_headers.clone(),
-        response_headers: authorizer.response_headers.clone(),
-        policy_created_ms: authorizer.policy_created.0,
-    }
+    access.policies().iter().map(|access| encode_access_policy(access)).collect()
 }
 
 /// The wire form of a pod's mTLS mode, which governs plaintext callers.
@@ -179,6 +103,7 @@ pub fn parse_denied_calls(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_route::access::{AccessRule, PolicyMode};
     use std::sync::Arc;
 
     fn access(name: &str, identities: &[&str]) -> Arc<AccessPolicy> {

@@ -1,12 +1,10 @@
 //! The EgressPolicies of one pod, and their wire form. Pure.
 
-use super::authz;
 use crate::index::policy::PodLabels;
 use crate::index::{ClusterIndex, IndexedEgressPolicy, PolicyKey};
 use sealane_core::name::{Namespace, ServiceKey};
-use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
-use sealane_route::egress::EgressRule;
+use sealane_proto_policy::{encode_egress_rule, encode_mode};
 use std::sync::Arc;
 
 /// The EgressPolicies that select a pod. It shares them with the index, so cloning and comparing do not visit their hosts.
@@ -45,23 +43,10 @@ impl PodEgress {
     pub(super) fn to_wire(&self) -> wire::OwnEgress {
         let policies = self.0.iter().map(|it| wire::EgressPolicy {
             name: it.key.to_string(),
-            mode: authz::mode(it.policy.mode).into(),
+            mode: encode_mode(it.policy.mode).into(),
             ceiling: it.is_ceiling,
-            rules: it.policy.rules.iter().map(rule).collect(),
+            rules: it.policy.rules.iter().map(encode_egress_rule).collect(),
         });
         wire::OwnEgress { policies: policies.collect() }
-    }
-}
-
-fn rule(rule: &EgressRule) -> wire::EgressRule {
-    wire::EgressRule {
-        hosts: rule.hosts.iter().map(ToString::to_string).collect(),
-        addresses: rule.addresses.iter().map(ToString::to_string).collect(),
-        ports: rule.ports.iter().copied().map(u32::from).collect(),
-        tcp: rule.is_tcp,
-        via: rule.via.as_ref().map(|via| wire::EgressVia {
-            service: Some(via.service.to_wire()),
-            clusters: via.clusters.iter().map(ToString::to_string).collect(),
-        }),
     }
 }

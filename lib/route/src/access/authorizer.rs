@@ -2,6 +2,7 @@
 
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The longest name of a listed header, in bytes.
@@ -24,7 +25,8 @@ const RESERVED_HEADERS: [&str; 12] = [
 ];
 
 /// The two protocols of Envoy's external authorization (`ext_authz`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE", try_from = "String")]
 pub enum AuthorizerProtocol {
     /// The call `envoy.service.auth.v3.Authorization/Check`.
     Grpc,

@@ -8,10 +8,11 @@ use super::authorizer::Authorizer;
 use super::denial::{Denial, DenialCause};
 use super::request::RequestDecision;
 use super::rule::{AccessRule, Caller, CallerIdentity};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// What happens to the calls that violate a policy. The stricter mode comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PolicyMode {
     /// Deny them.
     Enforce,

@@ -5,13 +5,14 @@
 mod rule;
 
 use super::header::misplaced_labels;
-use super::raw::PolicySpecParser;
+use super::raw::{describe_spec_errors, parse_selector};
 use super::{AccessPolicyObject, PodLabels, PodSelector, PolicyKey};
 use crate::index::last_applied::spec_with_nulls;
 use crate::index::{ClusterIndex, FieldError, FieldErrors, MeshChanges, name_of, namespace_of};
 use sealane_core::name::Namespace;
 use sealane_route::access::PolicyMode;
 use sealane_route::egress::{EgressPolicy, EgressRule, EgressTable};
+use sealane_route::spec::{EgressPolicySpec, FieldPath, PartialSpec};
 use std::sync::Arc;
 
 /// The fields of an EgressPolicy that the agent uses.
@@ -49,10 +50,18 @@ impl IndexedEgressPolicy {
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
         let written = object.spec.map(|stored| spec_with_nulls(&meta, stored)).unwrap_or_default();
         let spec_json = written.to_string().into();
-        let mut spec = PolicySpecParser::of(written);
-        let (selector, mode) = (spec.selector(&meta), spec.mode());
-        let rules = rule::parse_rules(&mut spec, &key.namespace);
-        let found = [object.header_flaws, misplaced_labels(&meta, true), spec.finish()].concat();
+        let PartialSpec { valid: spec, invalid, unknown } = EgressPolicySpec::read(&written);
+        let mut errors = Vec::new();
+        let selector = parse_selector(spec.pod_selector.as_ref(), &written, &meta, &mut errors);
+        errors.extend(invalid);
+        if written.get("rules").is_none() {
+            errors.push(FieldPath::spec().missing("rules", "to allow no destination, write rules: []"));
+        }
+        let mode = spec.mode.unwrap_or(PolicyMode::Enforce);
+        let rules = rule::parse_rules(&spec.rules.unwrap_or_default(), &key.namespace, &mut errors);
+        errors.extend(unknown);
+        let found =
+            [object.header_flaws, misplaced_labels(&meta, true), describe_spec_errors(errors)].concat();
         let policy = IndexedEgressPolicy {
             selector,
             mode,

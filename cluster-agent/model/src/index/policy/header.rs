@@ -1,9 +1,9 @@
 //! Validates the parts of an AccessPolicy outside its spec. An error in them may be a misspelled or misplaced line that was
 //! meant to restrict access.
 
-use super::fields::NO_VALUE_ERROR;
 use crate::index::{FieldError, FieldErrors};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_route::spec::NO_VALUE_ERROR;
 use serde_json::{Map, Value};
 
 const TOP_LEVEL_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];

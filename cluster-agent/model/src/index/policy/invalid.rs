@@ -3,11 +3,11 @@
 //! It admits no caller and rejects plaintext. Other policies can still admit callers, so that is not enough for a policy that may hold
 //! a deny. Such a policy denies every caller instead.
 
-use super::rule::{CONNECTION_FIELDS, CREDENTIAL_FIELDS, REQUEST_FIELDS};
 use super::{IndexedPolicy, PodMtlsMode, PolicyKey};
 use crate::index::FieldError;
 use sealane_core::text::is_likely_typo;
 use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
+use sealane_route::spec::{CONNECTION_FIELDS, CREDENTIAL_FIELDS, REQUEST_FIELDS};
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -2,14 +2,14 @@
 //!
 //! An invalid policy applies to everything that its author may have meant, so that it fails closed.
 
-use super::fields::Fields;
-use super::rule::GATEWAY_CLIENT_FIELDS;
 use super::{IndexedPolicy, PolicyKey};
-use crate::index::{ClusterIndex, FieldError};
+use crate::index::ClusterIndex;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::text::is_likely_typo;
 use sealane_route::access::AccessTable;
 use sealane_route::object::GATEWAY_GROUP;
+use sealane_route::spec::{FieldPath, GATEWAY_CLIENT_FIELDS, TargetRef};
+use sealane_route::validation::SpecError;
 use serde_json::Value;
 
 const MAX_NAME_BYTES: usize = 253;
@@ -37,7 +37,7 @@ impl PolicyTarget {
         let reference = &spec["targetRef"];
         let kind = reference["kind"].as_str().unwrap_or_default().to_lowercase();
         let [is_gateway, is_exit] = ["gateway", "foreignservice"].map(|name| is_likely_typo(&kind, name));
-        match target_name(reference) {
+        match reference["name"].as_str().filter(|name| is_target_name(name)) {
             _ if !has_gateway_key(spec) => PolicyTarget::Pods,
             _ if !(is_gateway || is_exit) || spec.get("podSelector").is_some() => {
                 PolicyTarget::PodsAndGateways
@@ -89,11 +89,9 @@ impl PolicyTarget {
     }
 }
 
-fn target_name(reference: &Value) -> Option<&str> {
+fn is_target_name(name: &str) -> bool {
     let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
-    reference["name"]
-        .as_str()
-        .filter(|name| (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(fits))
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(fits)
 }
 
 fn has_gateway_key(value: &Value) -> bool {
@@ -108,35 +106,37 @@ fn has_gateway_key(value: &Value) -> bool {
     }
 }
 
-/// Checks `targetRef`, if the `spec` has one.
-pub(super) fn check_target_ref(spec: &Value, namespace: &Namespace) -> Result<(), FieldError> {
-    let Some(written) = spec.get("targetRef") else { return Ok(()) };
-    let reference = Fields::new("spec.targetRef".to_owned(), written)?;
-    reference.forbid(&["sectionName", "port"], "is not supported; name hosts or ports in the rules")?;
-    reference.allow_only(&[&["group", "kind", "name", "namespace"]])?;
-    let (kind, group) = match written["kind"].as_str() {
+/// Checks the `targetRef` of a `spec`, and the fields beside it.
+pub(super) fn check_target_ref(
+    reference: &TargetRef,
+    spec: &Value,
+    namespace: &Namespace,
+) -> Result<(), SpecError> {
+    let path = FieldPath::spec().field("targetRef");
+    let (kind, group) = match reference.kind.as_deref() {
         Some(kind @ "Gateway") => (kind, GATEWAY_GROUP),
         Some(kind @ "ForeignService") => (kind, "sealane.dev"),
         _ => {
-            return Err(reference
-                .error_in("kind", "must be Gateway or ForeignService; to protect pods, use podSelector"));
+            return Err(path
+                .field("kind")
+                .error("must be Gateway or ForeignService; to protect pods, use podSelector"));
         }
     };
-    for (name, only) in [("group", group), ("namespace", namespace.as_str())] {
-        if reference.has(name) && written[name] != only {
-            return Err(reference.error_in(name, format!("must be {only}, or be omitted")));
+    for (name, written, only) in
+        [("group", &reference.group, group), ("namespace", &reference.namespace, namespace.as_str())]
+    {
+        if written.as_deref().is_some_and(|written| written != only) {
+            return Err(path.field(name).error(format!("must be {only}, or be omitted")));
         }
     }
-    target_name(written)
-        .ok_or_else(|| reference.error_in("name", format!("must be the name of a {kind}")))?;
-    match ["podSelector", "mtls"].into_iter().find(|name| spec.get(name).is_some()) {
-        Some(name) => {
-            Err(FieldError::new(format!("spec.{name}"), "is for pods; move it to a policy without targetRef"))
-        }
-        None if spec.get("rules").is_none() => {
-            Err(FieldError::new("spec.rules", format!("is missing; a policy for a {kind} needs rules")))
-        }
-        None => Ok(()),
+    if !reference.name.as_deref().is_some_and(is_target_name) {
+        return Err(path.field("name").error(format!("must be the name of a {kind}")));
+    }
+    let for_pods = ["podSelector", "mtls"].map(|name| (name, spec.get(name).is_some()));
+    FieldPath::spec().forbid(&for_pods, "is for pods; move it to a policy without targetRef")?;
+    match spec.get("rules") {
+        None => Err(FieldPath::spec().missing("rules", &format!("a policy for a {kind} needs rules"))),
+        Some(_) => Ok(()),
     }
 }
 

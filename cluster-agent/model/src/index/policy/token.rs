@@ -1,11 +1,11 @@
-//! Parses the `token` of a rule or an exception. The CRD has the same limits.
+//! Checks the values of the `token` of a rule or an exception. The CRD has the same limits.
 
 use super::KeySource;
-use super::fields::{Fields, ValueError, text_up_to};
-use crate::index::FieldError;
 use sealane_core::name::Namespace;
 use sealane_jwt::KeySet;
 use sealane_route::access::TokenRule;
+use sealane_route::spec::{FieldPath, List, TokenSpec, ValueError};
+use sealane_route::validation::SpecError;
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::num::NonZeroU16;
@@ -19,70 +19,76 @@ const MAX_CA_BUNDLE_BYTES: usize = 64 * 1024;
 
 /// Parses a token of a policy in `namespace`.
 pub(super) fn parse_token(
-    token: &Fields<'_>,
+    path: &FieldPath,
+    token: &TokenSpec,
     namespace: &Namespace,
-) -> Result<(TokenRule, KeySource), FieldError> {
-    token.allow_only(&[&["issuer", "audiences", "claims", "jwksUri", "jwks", "caBundle"]])?;
-    let issuer = token.scalar("issuer", text_up_to(MAX_URL_BYTES))?;
-    let issuer = issuer.ok_or_else(|| token.missing("issuer", "write the exact value of the claim iss"))?;
-    let audiences = token.list("audiences", text_up_to(MAX_CLAIM_BYTES))?;
+) -> Result<(TokenRule, KeySource), SpecError> {
+    let TokenSpec { issuer, audiences, claims, jwks_uri: _, jwks: _, ca_bundle: _ } = token;
+    let issuer = path.parse("issuer", issuer.as_deref(), text_up_to(MAX_URL_BYTES))?;
+    let issuer = issuer.ok_or_else(|| path.missing("issuer", "write the exact value of the claim iss"))?;
+    let audiences = path.parse_each("audiences", audiences, text_up_to(MAX_CLAIM_BYTES))?;
     if audiences.is_empty() {
-        return Err(token.missing("audiences", "list the accepted values of the claim aud"));
+        return Err(path.missing("audiences", "list the accepted values of the claim aud"));
     }
-    let claims = token.object("claims")?.as_ref().map(claims).transpose()?.unwrap_or_default();
-    let source = key_source(token, &issuer)?;
+    let claims = claims.as_ref().map(|claims| parse_claims(&path.field("claims"), claims));
+    let claims = claims.transpose()?.unwrap_or_default();
+    let source = key_source(path, token, &issuer)?;
     Ok((TokenRule { issuer, audiences, claims, key_set: source.key_set_id(namespace) }, source))
 }
 
-fn claims(claims: &Fields<'_>) -> Result<BTreeMap<String, Vec<String>>, FieldError> {
-    let count = claims.names().len();
+fn parse_claims(
+    path: &FieldPath,
+    claims: &BTreeMap<String, List<String>>,
+) -> Result<BTreeMap<String, Vec<String>>, SpecError> {
+    let count = claims.len();
     if !(1..=MAX_CLAIMS).contains(&count) {
-        return Err(
-            claims.error(format!("has {count} claims; it must have 1 to {MAX_CLAIMS}, or be omitted"))
-        );
+        return Err(path.error(format!("has {count} claims; it must have 1 to {MAX_CLAIMS}, or be omitted")));
     }
     let text = text_up_to(MAX_CLAIM_BYTES);
-    let claim = |name: &str| {
-        let checked =
-            text(name.to_owned()).map_err(|error| claims.error(format!("a claim's name {error}")))?;
-        Ok((checked, claims.list(name, &text)?))
+    let claim = |(name, values): (&String, &List<String>)| {
+        let checked = text(name).map_err(|error| path.error(format!("a claim's name {error}")))?;
+        Ok((checked, path.parse_each(name, values, &text)?))
     };
-    claims.names().map(claim).collect()
+    claims.iter().map(claim).collect()
 }
 
-fn key_source(token: &Fields<'_>, issuer: &str) -> Result<KeySource, FieldError> {
-    if let Some(keys) = token.scalar("jwks", |json: &str| KeySet::parse(json.as_bytes()))? {
-        token
-            .forbid(&["jwksUri", "caBundle"], "is beside jwks, which needs no server; remove one of them")?;
+fn key_source(path: &FieldPath, token: &TokenSpec, issuer: &str) -> Result<KeySource, SpecError> {
+    if let Some(keys) = path.parse("jwks", token.jwks.as_deref(), |json| KeySet::parse(json.as_bytes()))? {
+        let of_server = [("jwksUri", token.jwks_uri.is_some()), ("caBundle", token.ca_bundle.is_some())];
+        path.forbid(&of_server, "is beside jwks, which needs no server; remove one of them")?;
         return Ok(KeySource::Inline { jwks: keys.to_json() });
     }
-    let ca_bundle = ca_bundle(token)?;
-    match token.scalar("jwksUri", text_up_to(MAX_URL_BYTES))? {
+    let ca_bundle = ca_bundle(path, token)?;
+    match path.parse("jwksUri", token.jwks_uri.as_deref(), text_up_to(MAX_URL_BYTES))? {
         Some(uri) if is_https_url(&uri) => Ok(KeySource::Uri { uri, ca_bundle }),
-        Some(_) => Err(token.error_in("jwksUri", ValueError::Expected("an https URL without a user or a fragment"))),
+        Some(_) => Err(path.field("jwksUri").error(ValueError::Expected("an https URL without a user or a fragment"))),
         None if is_https_url(issuer) && !issuer.contains('?') => {
             Ok(KeySource::Discovery { issuer: issuer.to_owned(), ca_bundle })
         }
-        None => Err(token.error_in(
-            "issuer",
+        None => Err(path.field("issuer").error(
             "must be an https URL without a query for OIDC discovery; for another issuer, set jwksUri or jwks",
         )),
     }
 }
 
-fn ca_bundle(token: &Fields<'_>) -> Result<Option<String>, FieldError> {
-    let Some(pem) = token.scalar("caBundle", text_up_to(MAX_CA_BUNDLE_BYTES))? else { return Ok(None) };
+fn ca_bundle(path: &FieldPath, token: &TokenSpec) -> Result<Option<String>, SpecError> {
+    let pem = path.parse("caBundle", token.ca_bundle.as_deref(), text_up_to(MAX_CA_BUNDLE_BYTES))?;
+    let (Some(pem), path) = (pem, path.field("caBundle")) else { return Ok(None) };
     if let Err(error) = sealane_trust::pem::certificates(pem.as_bytes()) {
-        return Err(token.error_in(
-            "caBundle",
-            format!("{error}; write the certificates as PEM, not as base64 or a file name"),
-        ));
+        return Err(
+            path.error(format!("{error}; write the certificates as PEM, not as base64 or a file name"))
+        );
     }
     // PEM parsers skip other text, such as `claims` that were indented into the block.
     if !pem.trim_end().ends_with("-----END CERTIFICATE-----") {
-        return Err(token.error_in("caBundle", "has text after its last certificate; check the indentation"));
+        return Err(path.error("has text after its last certificate; check the indentation"));
     }
     Ok(Some(pem))
+}
+
+/// A parser for a text of 1 to `limit` bytes.
+fn text_up_to(limit: usize) -> impl Fn(&str) -> Result<String, ValueError> {
+    move |text| (1..=limit).contains(&text.len()).then(|| text.to_owned()).ok_or(ValueError::Length(limit))
 }
 
 fn is_https_url(text: &str) -> bool {

@@ -1,73 +1,68 @@
-//! Parses the rules of an EgressPolicy.
+//! Checks the values of an EgressPolicy's rules, and makes the rules that a proxy gets.
 
-use crate::index::FieldError;
-use crate::index::policy::fields::{Fields, ValueError, port};
-use crate::index::policy::raw::PolicySpecParser;
 use crate::index::policy::rule::address_range;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::egress::{EgressRule, HostName, Via};
 use sealane_route::hostname::HostPattern;
+use sealane_route::spec::{
+    EgressProtocol, EgressRuleSpec, FieldPath, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, ValueError, ViaSpec,
+};
+use sealane_route::validation::SpecError;
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// The CRD has the same limit.
-const MAX_RULES: usize = 1_000;
-/// The limit on a policy's hosts, and that on its address ranges. Every selected pod's proxy stores them.
-const MAX_DESTINATIONS: usize = 10_000;
 /// A generated policy can have the same mistake in every rule.
 const MAX_REPORTED_ERRORS: usize = 16;
 
-/// Takes `rules` out of a spec, which records the errors.
-pub(super) fn parse_rules(spec: &mut PolicySpecParser, namespace: &Namespace) -> Vec<EgressRule> {
-    if !spec.fields.contains_key("rules") {
-        spec.errors
-            .push(FieldError::new("spec.rules", "is missing; to allow no destination, write rules: []"));
-    }
-    let (written, mut rules) = (spec.take::<Vec<Value>>("rules"), Vec::new());
+/// Parses `spec.rules`, and records its errors in `errors`.
+pub(super) fn parse_rules(
+    written: &[Value],
+    namespace: &Namespace,
+    errors: &mut Vec<SpecError>,
+) -> Vec<EgressRule> {
+    let (path, mut rules) = (FieldPath::spec().field("rules"), Vec::new());
     for (at, value) in written.iter().enumerate() {
-        match Fields::new(format!("spec.rules[{at}]"), value).and_then(|rule| parse_rule(&rule, namespace)) {
+        match parse_rule(&path.item(at), value, namespace) {
             Ok(rule) => rules.push(rule),
-            Err(error) if spec.errors.len() < MAX_REPORTED_ERRORS => spec.errors.push(error),
+            Err(error) if errors.len() < MAX_REPORTED_ERRORS => errors.push(error),
             Err(_) => break,
         }
     }
     for (what, count, limit) in [
-        ("rules", written.len(), MAX_RULES),
-        ("hosts", rules.iter().map(|rule| rule.hosts.len()).sum(), MAX_DESTINATIONS),
-        ("addresses", rules.iter().map(|rule| rule.addresses.len()).sum(), MAX_DESTINATIONS),
+        ("rules", written.len(), MAX_EGRESS_RULES),
+        ("hosts", rules.iter().map(|rule| rule.hosts.len()).sum(), MAX_EGRESS_DESTINATIONS),
+        ("addresses", rules.iter().map(|rule| rule.addresses.len()).sum(), MAX_EGRESS_DESTINATIONS),
     ] {
         if count > limit {
             let reason = format!("has {count} {what}, but the limit is {limit}; move some to another policy");
-            spec.errors.push(FieldError::new("spec.rules", reason));
+            errors.push(path.error(reason));
         }
     }
     rules
 }
 
-fn parse_rule(fields: &Fields<'_>, namespace: &Namespace) -> Result<EgressRule, FieldError> {
-    fields.allow_only(&[&["hosts", "addresses", "ports", "protocol", "via"]])?;
-    let is_tcp = fields.scalar("protocol", tcp_protocol)?.is_some();
+fn parse_rule(path: &FieldPath, written: &Value, namespace: &Namespace) -> Result<EgressRule, SpecError> {
+    let EgressRuleSpec { hosts, addresses, ports, protocol, via } = EgressRuleSpec::read(path, written)?;
+    let is_tcp = protocol == Some(EgressProtocol::Tcp);
     let rule = EgressRule {
-        hosts: fields.list_up_to("hosts", MAX_DESTINATIONS, |text: &str| host(text, is_tcp))?,
-        addresses: fields.list_up_to("addresses", MAX_DESTINATIONS, address_range)?,
-        ports: fields.list("ports", port)?,
+        hosts: path.parse_each("hosts", &hosts, |text| host(text, is_tcp))?,
+        addresses: path.parse_each("addresses", &addresses, address_range)?,
+        ports: ports.iter().map(|port| port.0).collect(),
         is_tcp,
-        via: fields.object("via")?.map(|via| parse_via(&via, namespace)).transpose()?,
+        via: via.map(|via| parse_via(&path.field("via"), &via, namespace)).transpose()?,
     };
-    if rule.hosts.is_empty() && rule.addresses.is_empty() {
-        return Err(fields.error("needs hosts or addresses"));
+    if hosts.is_empty() && addresses.is_empty() {
+        return Err(path.error("needs hosts or addresses"));
     }
-    if !rule.hosts.is_empty() && rule.ports.is_empty() {
-        return Err(fields.missing("ports", "a rule with hosts needs them, as in ports: [443]"));
+    if !hosts.is_empty() && ports.is_empty() {
+        return Err(path.missing("ports", "a rule with hosts needs them, as in ports: [443]"));
     }
-    if rule.via.is_some() {
-        fields.forbid(&["addresses"], "cannot be used with via, because an exit connects only to hosts")?;
+    if rule.via.is_some() && !addresses.is_empty() {
+        return Err(path
+            .field("addresses")
+            .error("cannot be used with via, because an exit connects only to hosts"));
     }
     Ok(rule)
-}
-
-fn tcp_protocol(text: &str) -> Result<(), ValueError> {
-    (text == "TCP").then_some(()).ok_or(ValueError::Expected("TCP, or omitted for TLS and HTTP"))
 }
 
 fn host(text: &str, is_tcp: bool) -> Result<HostPattern, ValueError> {
@@ -83,16 +78,15 @@ fn host(text: &str, is_tcp: bool) -> Result<HostPattern, ValueError> {
     HostName::parse(wildcard_suffix.unwrap_or(text)).and(HostPattern::parse(text).ok()).ok_or(expected)
 }
 
-fn parse_via(fields: &Fields<'_>, namespace: &Namespace) -> Result<Via, FieldError> {
-    fields.allow_only(&[&["service", "clusters"]])?;
-    let service = fields.scalar("service", |text: &str| match text.contains('/') {
+fn parse_via(path: &FieldPath, via: &ViaSpec, namespace: &Namespace) -> Result<Via, SpecError> {
+    let ViaSpec { service, clusters } = via;
+    let service = path.parse("service", service.as_deref(), |text| match text.contains('/') {
         true => ServiceKey::parse(text),
         false => ServiceKey::parse(&format!("{namespace}/{text}")),
     })?;
-    let service = service.ok_or_else(|| fields.missing("service", "name an exported ForeignService"))?;
-    let clusters = fields.list("clusters", |name: &str| ClusterName::parse(name))?;
+    let service = service.ok_or_else(|| path.missing("service", "name an exported ForeignService"))?;
     if clusters.is_empty() {
-        return Err(fields.missing("clusters", "name the clusters whose exits may be used"));
+        return Err(path.missing("clusters", "name the clusters whose exits may be used"));
     }
-    Ok(Via { service, clusters })
+    Ok(Via { service, clusters: path.parse_each("clusters", clusters, ClusterName::parse)? })
 }

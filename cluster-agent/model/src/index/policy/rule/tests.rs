@@ -9,8 +9,8 @@ use std::time::Duration;
 const ISSUER: &str = "https://login.example.com";
 const PEM: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
 
-fn parse(rule: &Value) -> Result<AccessRule, FieldError> {
-    RuleParser::new(&Namespace::parse("shop").unwrap(), Millis(0)).parse(String::new(), rule)
+fn parse(rule: &Value) -> Result<AccessRule, SpecError> {
+    RuleParser::new(&Namespace::parse("shop").unwrap(), Millis(0)).parse(&FieldPath::default(), rule)
 }
 
 fn merged(mut object: Value, fields: Value) -> Value {

@@ -1,0 +1,84 @@
+//! The `spec` of an EgressPolicy.
+
+use super::field_path::FieldPath;
+use super::reader::{PartialSpec, read, read_partial};
+use super::values::{List, Port, ValueError};
+use crate::access::PolicyMode;
+use crate::validation::SpecError;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The most rules of one EgressPolicy.
+pub const MAX_EGRESS_RULES: usize = 1_000;
+/// The limit on a policy's hosts, and that on its address ranges. Every selected pod's proxy stores them.
+pub const MAX_EGRESS_DESTINATIONS: usize = 10_000;
+
+/// An EgressPolicy's `spec`. A reader gets the rules as JSON, so that it can report an error in each of them.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct EgressPolicySpec<Rule = EgressRuleSpec> {
+    /// A Kubernetes label selector.
+    pub pod_selector: Option<Value>,
+    /// Whether other destinations are refused or only reported.
+    pub mode: Option<PolicyMode>,
+    /// The allowed destinations. The field is required, and may be an empty list.
+    pub rules: Option<Vec<Rule>>,
+}
+
+/// An item of `spec.rules`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[allow(missing_docs, reason = "`EgressRule` and the CRD document the fields")]
+pub struct EgressRuleSpec {
+    pub hosts: List<String, MAX_EGRESS_DESTINATIONS>,
+    pub addresses: List<String, MAX_EGRESS_DESTINATIONS>,
+    pub ports: List<Port>,
+    pub protocol: Option<EgressProtocol>,
+    pub via: Option<ViaSpec>,
+}
+
+/// The `protocol` of a rule. A rule without one is for TLS and HTTP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE", try_from = "String")]
+pub enum EgressProtocol {
+    /// Any protocol over TCP.
+    Tcp,
+}
+
+impl TryFrom<String> for EgressProtocol {
+    type Error = ValueError;
+
+    fn try_from(text: String) -> Result<Self, ValueError> {
+        (text == "TCP")
+            .then_some(EgressProtocol::Tcp)
+            .ok_or(ValueError::Expected("TCP, or omitted for TLS and HTTP"))
+    }
+}
+
+/// The `via` of a rule.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ViaSpec {
+    /// The exit, as `NAME` or `NAMESPACE/NAME`.
+    pub service: Option<String>,
+    /// The clusters whose exits may be used.
+    pub clusters: List<String>,
+}
+
+impl EgressPolicySpec<Value> {
+    /// Reads the top-level fields of a `spec`.
+    #[must_use]
+    pub fn read(spec: &Value) -> PartialSpec<Self> {
+        read_partial(spec, |_, _| Ok(()))
+    }
+}
+
+impl EgressRuleSpec {
+    /// Reads the item of `spec.rules` at `path`.
+    ///
+    /// # Errors
+    /// Fails if a field is unknown or empty, or has the wrong type.
+    pub fn read(path: &FieldPath, rule: &Value) -> Result<Self, SpecError> {
+        read(path, rule)
+    }
+}

@@ -1,0 +1,253 @@
+//! Converts AccessPolicies and EgressPolicies to and from their protobuf messages. The agent encodes, and the proxy decodes.
+//!
+//! Invariant: decoding gives back what was encoded, or an error. Each conversion names every field, so a new field does not compile
+//! until both directions have it.
+//!
+//! This is not part of `sealane-proto`, so that the generated code and `sealane-route` build in parallel.
+
+use sealane_core::net::cidr::Cidr;
+use sealane_core::time::Millis;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
+use sealane_proto::{InvalidMessage, Wire, required_features};
+use sealane_route::access::{
+    AccessPolicy, AccessRule, Authorizer, AuthorizerProtocol, PathPattern, PolicyMode, RuleAction, TokenRule,
+    is_authorizer_header,
+};
+use sealane_route::egress::{EgressRule, Via};
+use sealane_route::hostname::HostPattern;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Encodes the mode of either kind of policy.
+#[must_use]
+pub fn encode_mode(mode: PolicyMode) -> wire::AccessMode {
+    match mode {
+        PolicyMode::Enforce => wire::AccessMode::Enforce,
+        PolicyMode::Audit => wire::AccessMode::Audit,
+    }
+}
+
+/// Decodes the mode of either kind of policy; `None` if this build does not know it.
+#[must_use]
+pub fn decode_mode(mode: wire::AccessMode) -> Option<PolicyMode> {
+    match mode {
+        wire::AccessMode::Enforce => Some(PolicyMode::Enforce),
+        wire::AccessMode::Audit => Some(PolicyMode::Audit),
+        wire::AccessMode::Unspecified => None,
+    }
+}
+
+/// Encodes an AccessPolicy, with the features that a proxy needs to enforce it.
+#[must_use]
+pub fn encode_access_policy(policy: &AccessPolicy) -> wire::AccessPolicy {
+    let AccessPolicy { name, mode, rules } = policy;
+    let rules: Vec<_> = rules.iter().map(encode_access_rule).collect();
+    let required_features = texts(required_features::of_rules(&rules));
+    wire::AccessPolicy { name: name.clone(), mode: encode_mode(*mode).into(), rules, required_features }
+}
+
+/// Decodes an AccessPolicy.
+///
+/// # Errors
+/// Fails if its mode is unknown, or a rule is invalid.
+pub fn decode_access_policy(message: wire::AccessPolicy) -> Result<AccessPolicy, InvalidMessage> {
+    let mode = decode_mode(message.mode()).ok_or_else(|| {
+        let rule = format!("is not known to this proxy: upgrade the proxy (policy {})", message.name);
+        InvalidMessage::new("access.mode", rule)
+    })?;
+    Ok(AccessPolicy { name: message.name, mode, rules: decode_access_rules(message.rules)? })
+}
+
+fn encode_access_rule(rule: &AccessRule) -> wire::AccessRule {
+    let AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        hosts,
+        addresses,
+        ports,
+        methods,
+        paths,
+        token,
+        authorizer,
+        action,
+    } = rule;
+    wire::AccessRule {
+        identities: identities.clone(),
+        clusters: clusters.clone(),
+        namespaces: namespaces.clone(),
+        hosts: texts(hosts),
+        addresses: texts(addresses),
+        ports: ports.iter().copied().map(u32::from).collect(),
+        methods: methods.clone(),
+        paths: texts(paths),
+        token: token.as_deref().map(encode_token),
+        authorizer: authorizer.as_deref().map(encode_authorizer),
+        deny: match action {
+            RuleAction::Allow => None,
+            RuleAction::Deny { exceptions } => {
+                Some(wire::DenyAction { exceptions: exceptions.iter().map(encode_access_rule).collect() })
+            }
+        },
+    }
+}
+
+fn decode_access_rules(messages: Vec<wire::AccessRule>) -> Result<Vec<AccessRule>, InvalidMessage> {
+    messages.into_iter().map(decode_access_rule).collect()
+}
+
+fn decode_access_rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMessage> {
+    let wire::AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        hosts,
+        addresses,
+        ports,
+        methods,
+        paths,
+        token,
+        authorizer,
+        deny,
+    } = message;
+    Ok(AccessRule {
+        identities,
+        clusters,
+        namespaces,
+        hosts: parse_each(&hosts, "access.rules.hosts", HostPattern::parse)?,
+        addresses: parse_each(&addresses, "access.rules.addresses", str::parse::<Cidr>)?,
+        ports: decode_ports(&ports, "access.rules.ports")?,
+        methods,
+        paths: parse_each(&paths, "access.rules.paths", PathPattern::parse)?,
+        token: token.map(decode_token).map(Arc::new),
+        authorizer: authorizer.map(decode_authorizer).transpose()?.map(Arc::new),
+        action: match deny {
+            None => RuleAction::Allow,
+            Some(wire::DenyAction { exceptions }) => {
+                RuleAction::Deny { exceptions: decode_access_rules(exceptions)? }
+            }
+        },
+    })
+}
+
+fn encode_token(token: &TokenRule) -> wire::TokenRule {
+    let TokenRule { issuer, audiences, claims, key_set } = token.clone();
+    let claims = claims.into_iter().map(|(name, values)| (name, wire::ClaimValues { values })).collect();
+    wire::TokenRule { issuer, audiences, claims, key_set }
+}
+
+fn decode_token(message: wire::TokenRule) -> TokenRule {
+    let wire::TokenRule { issuer, audiences, claims, key_set } = message;
+    let claims = claims.into_iter().map(|(name, claim)| (name, claim.values)).collect();
+    TokenRule { issuer, audiences, claims, key_set }
+}
+
+fn encode_authorizer(authorizer: &Authorizer) -> wire::Authorizer {
+    let protocol = match authorizer.protocol {
+        AuthorizerProtocol::Grpc => wire::AuthorizerProtocol::Grpc,
+        AuthorizerProtocol::Http => wire::AuthorizerProtocol::Http,
+    };
+    wire::Authorizer {
+        service: Some(authorizer.service.to_wire()),
+        is_import: authorizer.is_import,
+        port: authorizer.port.into(),
+        protocol: protocol.into(),
+        timeout_ms: u32::try_from(authorizer.timeout.as_millis()).unwrap_or(u32::MAX),
+        path_prefix: authorizer.path_prefix.clone(),
+        request_headers: authorizer.request_headers.clone(),
+        response_headers: authorizer.response_headers.clone(),
+        policy_created_ms: authorizer.policy_created.0,
+    }
+}
+
+fn decode_authorizer(message: wire::Authorizer) -> Result<Authorizer, InvalidMessage> {
+    let protocol = match message.protocol() {
+        wire::AuthorizerProtocol::Grpc => AuthorizerProtocol::Grpc,
+        wire::AuthorizerProtocol::Http => AuthorizerProtocol::Http,
+        wire::AuthorizerProtocol::Unspecified => {
+            return Err(InvalidMessage::new(
+                "authorizer.protocol",
+                "is not known to this proxy: upgrade the proxy",
+            ));
+        }
+    };
+    if !message.request_headers.iter().chain(&message.response_headers).all(|name| is_authorizer_header(name))
+    {
+        return Err(InvalidMessage::new("authorizer", "lists a header that may not be copied"));
+    }
+    Ok(Authorizer {
+        service: field::required(message.service, "authorizer.service")?,
+        is_import: message.is_import,
+        port: field::port(message.port, "authorizer.port")?,
+        protocol,
+        timeout: Duration::from_millis(message.timeout_ms.into()).min(Authorizer::MAX_TIMEOUT),
+        path_prefix: message.path_prefix,
+        request_headers: message.request_headers,
+        response_headers: message.response_headers,
+        policy_created: Millis(message.policy_created_ms),
+    })
+}
+
+/// Encodes a rule of an EgressPolicy.
+#[must_use]
+pub fn encode_egress_rule(rule: &EgressRule) -> wire::EgressRule {
+    let EgressRule { hosts, addresses, ports, is_tcp, via } = rule;
+    wire::EgressRule {
+        hosts: texts(hosts),
+        addresses: texts(addresses),
+        ports: ports.iter().copied().map(u32::from).collect(),
+        tcp: *is_tcp,
+        via: via.as_ref().map(encode_via),
+    }
+}
+
+/// Decodes a rule of an EgressPolicy.
+///
+/// # Errors
+/// Fails if a field is invalid.
+pub fn decode_egress_rule(message: wire::EgressRule) -> Result<EgressRule, InvalidMessage> {
+    let wire::EgressRule { hosts, addresses, ports, tcp, via } = message;
+    Ok(EgressRule {
+        hosts: parse_each(&hosts, "rules.hosts", HostPattern::parse)?,
+        addresses: parse_each(&addresses, "rules.addresses", str::parse::<Cidr>)?,
+        ports: decode_ports(&ports, "rules.ports")?,
+        is_tcp: tcp,
+        via: via.map(decode_via).transpose()?,
+    })
+}
+
+fn encode_via(Via { service, clusters }: &Via) -> wire::EgressVia {
+    wire::EgressVia { service: Some(service.to_wire()), clusters: texts(clusters) }
+}
+
+fn decode_via(wire::EgressVia { service, clusters }: wire::EgressVia) -> Result<Via, InvalidMessage> {
+    let clusters = clusters.iter().map(|name| field::name(name, "rules.via.clusters"));
+    Ok(Via {
+        clusters: clusters.collect::<Result<_, _>>()?,
+        service: field::required(service, "rules.via.service")?,
+    })
+}
+
+fn texts(values: impl IntoIterator<Item = impl Display>) -> Vec<String> {
+    values.into_iter().map(|value| value.to_string()).collect()
+}
+
+fn parse_each<T, E: Display>(
+    texts: &[String],
+    name: &str,
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<Vec<T>, InvalidMessage> {
+    texts
+        .iter()
+        .map(|text| parse(text).map_err(|error| InvalidMessage::new(name, error.to_string())))
+        .collect()
+}
+
+fn decode_ports(numbers: &[u32], name: &str) -> Result<Vec<u16>, InvalidMessage> {
+    numbers.iter().map(|port| field::port(*port, name)).collect()
+}
+
+#[cfg(test)]
+mod tests;

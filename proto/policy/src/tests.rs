@@ -1,0 +1,66 @@
+use super::*;
+use sealane_core::name::ServiceKey;
+
+/// The literals name every field, so a new field does not compile until the round trips cover it.
+fn access_rule(action: RuleAction) -> AccessRule {
+    let token = TokenRule {
+        issuer: "https://login.example".to_owned(),
+        audiences: texts(["cart"]),
+        claims: [("scope".to_owned(), texts(["write"]))].into(),
+        key_set: "keys".to_owned(),
+    };
+    let authorizer = Authorizer {
+        service: ServiceKey::parse("auth/opa").unwrap(),
+        is_import: true,
+        port: 9191,
+        protocol: AuthorizerProtocol::Http,
+        timeout: Duration::from_millis(250),
+        path_prefix: "/check".to_owned(),
+        request_headers: texts(["cookie"]),
+        response_headers: texts(["x-user"]),
+        policy_created: Millis(7),
+    };
+    AccessRule {
+        identities: texts(["*/sa/web"]),
+        clusters: texts(["east"]),
+        namespaces: texts(["shop"]),
+        hosts: vec![HostPattern::parse("*.shop.example").unwrap()],
+        addresses: vec!["192.0.2.0/24".parse().unwrap()],
+        ports: vec![80],
+        methods: texts(["GET"]),
+        paths: vec![PathPattern::parse("/admin/*").unwrap()],
+        token: Some(Arc::new(token)),
+        authorizer: Some(Arc::new(authorizer)),
+        action,
+    }
+}
+
+fn egress_rule() -> EgressRule {
+    EgressRule {
+        hosts: vec![HostPattern::parse("db.example").unwrap()],
+        addresses: vec!["2001:db8::/32".parse().unwrap()],
+        ports: vec![5432],
+        is_tcp: true,
+        via: Some(Via {
+            service: ServiceKey::parse("shop/db").unwrap(),
+            clusters: vec!["west".parse().unwrap()],
+        }),
+    }
+}
+
+#[test]
+fn every_field_survives_the_round_trip() {
+    let allow = access_rule(RuleAction::Allow);
+    let rules = vec![access_rule(RuleAction::Deny { exceptions: vec![allow.clone()] }), allow];
+    for mode in [PolicyMode::Enforce, PolicyMode::Audit] {
+        let policy = AccessPolicy { name: "shop/cart".to_owned(), mode, rules: rules.clone() };
+        assert_eq!(decode_access_policy(encode_access_policy(&policy)), Ok(policy));
+    }
+    assert_eq!(decode_egress_rule(encode_egress_rule(&egress_rule())), Ok(egress_rule()));
+}
+
+#[test]
+fn an_unknown_mode_is_an_error() {
+    let error = decode_access_policy(wire::AccessPolicy { mode: 9, ..Default::default() }).unwrap_err();
+    assert_eq!(error.field, "access.mode");
+}
