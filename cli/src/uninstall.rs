@@ -15,7 +15,7 @@ mod routes;
 use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use kinds::{CLUSTER_PROPERTY, FIXED_NAME_OBJECTS, LABELLED_KINDS, UninstallKind, WITH_OUR_CONDITIONS};
+use kinds::{FIXED_NAME_OBJECTS, LABELLED_KINDS, WITH_OUR_CONDITIONS, built_in, served};
 use kube::api::{ApiResource, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use kube::core::ObjectMeta;
 use kube::{Api, Client};
@@ -25,6 +25,7 @@ use sealane_agent_k8s::Kubernetes;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::{has_agent_entry, is_managed};
 use sealane_client::output;
+use sealane_core::kind::Kind;
 use sealane_core::labels::MANAGER_NAME;
 use sealane_core::name::Namespace;
 use serde_json::json;
@@ -84,14 +85,14 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     }
     cleaner.remove_node_proxy().await?;
     cleaner.stop_agents().await?;
-    for (kind, label) in &LABELLED_KINDS {
+    for (kind, label) in LABELLED_KINDS {
         cleaner.delete_labelled(kind, label).await?;
     }
     cleaner.remove_ingress().await?;
     cleaner.remove_conditions().await?;
     cleaner.remove_route_statuses().await?;
-    for (kind, name, proof) in &FIXED_NAME_OBJECTS {
-        cleaner.delete_named(kind, name, *proof).await?;
+    for (kind, name, proof) in FIXED_NAME_OBJECTS {
+        cleaner.delete_named(kind, name, proof).await?;
     }
     // This comes last, because a retry of the steps above may have to release pods.
     cleaner.remove_node_rbac().await
@@ -105,7 +106,7 @@ struct Uninstaller {
 impl Uninstaller {
     /// Fails if the agents run in another namespace, where they would recreate everything.
     async fn ensure_agents_in_namespace(&self) -> Result<()> {
-        let resource = kinds::POD.resource(kinds::POD.versions[0]);
+        let resource = built_in(Kind::Pod);
         let pods: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
         let found =
             api_call("list the agents' pods", pods.list(&ListParams::default().labels(AGENT_SELECTOR)))
@@ -125,42 +126,41 @@ impl Uninstaller {
     async fn print_dry_run(&self) -> Result<()> {
         output::line("nothing was removed; with --yes, the command removes these objects:")?;
         if let Some(daemon_set) = self.find_node_proxy().await? {
-            output::line(&format!("{:24} {}", kinds::DAEMON_SET.kind, display_name(&daemon_set)))?;
+            output::line(&format!("{:24} {}", Kind::DaemonSet, display_name(&daemon_set)))?;
         }
         for (kind, object) in self.find_gateway_workloads().await? {
-            output::line(&format!("{:24} {}", kind.kind, display_name(&object)))?;
+            output::line(&format!("{:24} {}", kind.name(), display_name(&object)))?;
         }
-        for kind in &kinds::CLUSTER_RBAC_KINDS {
+        for kind in kinds::CLUSTER_RBAC_KINDS {
             if let Some(object) = self.find_node_rbac(kind).await? {
-                output::line(&format!("{:24} {}", kind.kind, display_name(&object)))?;
+                output::line(&format!("{:24} {}", kind.name(), display_name(&object)))?;
             }
         }
-        for (kind, label) in &LABELLED_KINDS {
-            let Some(resource) = kind.served(&self.client).await? else { continue };
+        for (kind, label) in LABELLED_KINDS {
+            let Some(resource) = served(&self.client, kind).await? else { continue };
             let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
             let mut pages = PagedList::new(&all, kind, Some(format!("{label}={MANAGER_NAME}")));
             let mut count = 0;
             while let Some(page) = pages.next().await? {
                 count += page.iter().filter(|object| is_managed(&object.metadata, label)).count();
             }
-            output::line(&format!("{:24} {count}", kind.kind))?;
+            output::line(&format!("{:24} {count}", kind.name()))?;
         }
-        for (kind, name, proof) in [(&kinds::STATEFUL_SET, MANAGER_NAME, OwnershipCheck::Chart)]
-            .into_iter()
-            .chain(FIXED_NAME_OBJECTS.iter().map(|(kind, name, proof)| (kind, *name, *proof)))
+        for (kind, name, proof) in
+            [(Kind::StatefulSet, MANAGER_NAME, OwnershipCheck::Chart)].into_iter().chain(FIXED_NAME_OBJECTS)
         {
             if let Some((_, object)) = self.get_named(kind, name).await?
                 && proof.holds(&object)
             {
-                output::line(&format!("{:24} {name}", kind.kind))?;
+                output::line(&format!("{:24} {name}", kind.name()))?;
             }
         }
         Ok(())
     }
 
     async fn stop_agents(&self) -> Result<()> {
-        self.delete_named(&kinds::STATEFUL_SET, MANAGER_NAME, OwnershipCheck::Chart).await?;
-        let pods: Api<LenientObject> = self.namespaced_api(&kinds::POD);
+        self.delete_named(Kind::StatefulSet, MANAGER_NAME, OwnershipCheck::Chart).await?;
+        let pods: Api<LenientObject> = self.namespaced_api(Kind::Pod);
         let chosen = ListParams::default().labels(AGENT_SELECTOR).limit(PAGE_SIZE);
         let deadline = Instant::now() + AGENT_STOP_TIMEOUT;
         loop {
@@ -178,8 +178,8 @@ impl Uninstaller {
     }
 
     /// Deletes the agents' objects of one kind in all namespaces.
-    async fn delete_labelled(&self, kind: &UninstallKind, label: &str) -> Result<()> {
-        let Some(resource) = kind.served(&self.client).await? else { return Ok(()) };
+    async fn delete_labelled(&self, kind: Kind, label: &str) -> Result<()> {
+        let Some(resource) = served(&self.client, kind).await? else { return Ok(()) };
         let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
         let mut pages = PagedList::new(&all, kind, Some(format!("{label}={MANAGER_NAME}")));
         while let Some(page) = pages.next().await? {
@@ -204,8 +204,8 @@ impl Uninstaller {
 
     /// Removes the status conditions that the agents wrote from ServiceExports and AccessPolicies, which belong to users.
     async fn remove_conditions(&self) -> Result<()> {
-        for kind in &WITH_OUR_CONDITIONS {
-            let Some(resource) = kind.served(&self.client).await? else { continue };
+        for kind in WITH_OUR_CONDITIONS {
+            let Some(resource) = served(&self.client, kind).await? else { continue };
             let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
             let mut pages = PagedList::new(&all, kind, None);
             while let Some(page) = pages.next().await? {
@@ -235,7 +235,7 @@ impl Uninstaller {
     }
 
     /// Deletes one of our objects with a fixed name.
-    async fn delete_named(&self, kind: &UninstallKind, name: &str, proof: OwnershipCheck) -> Result<()> {
+    async fn delete_named(&self, kind: Kind, name: &str, proof: OwnershipCheck) -> Result<()> {
         let Some((api, object)) = self.get_named(kind, name).await? else { return Ok(()) };
         if !proof.holds(&object) {
             warn_skipped(kind, name, proof.failure_message());
@@ -245,41 +245,37 @@ impl Uninstaller {
     }
 
     /// Gets one of our objects with a fixed name, in our namespace or, for a ClusterProperty, cluster-wide.
-    async fn get_named(
-        &self,
-        kind: &UninstallKind,
-        name: &str,
-    ) -> Result<Option<(Api<LenientObject>, ObjectMeta)>> {
-        let Some(resource) = kind.served(&self.client).await? else { return Ok(None) };
-        let api: Api<LenientObject> = match kind.kind == CLUSTER_PROPERTY.kind {
-            true => Api::all_with(self.client.clone(), &resource),
-            false => self.namespaced_api(kind),
+    async fn get_named(&self, kind: Kind, name: &str) -> Result<Option<(Api<LenientObject>, ObjectMeta)>> {
+        let Some(resource) = served(&self.client, kind).await? else { return Ok(None) };
+        let api: Api<LenientObject> = match kind.is_namespaced() {
+            true => self.namespaced_api(kind),
+            false => Api::all_with(self.client.clone(), &resource),
         };
-        let found = api_call(&format!("get {} {name}", kind.kind), api.get_metadata_opt(name)).await?;
+        let found = api_call(&format!("get {} {name}", kind.name()), api.get_metadata_opt(name)).await?;
         Ok(found.map(|object| (api, object.metadata)))
     }
 
-    fn namespaced_api(&self, kind: &UninstallKind) -> Api<LenientObject> {
-        Api::namespaced_with(self.client.clone(), self.namespace.as_str(), &kind.resource(kind.versions[0]))
+    fn namespaced_api(&self, kind: Kind) -> Api<LenientObject> {
+        Api::namespaced_with(self.client.clone(), self.namespace.as_str(), &built_in(kind))
     }
 }
 
 /// Deletes an object with a UID precondition, so that a recreated one of the same name stays.
-async fn delete(api: &Api<LenientObject>, kind: &UninstallKind, object: &ObjectMeta) -> Result<()> {
+async fn delete(api: &Api<LenientObject>, kind: Kind, object: &ObjectMeta) -> Result<()> {
     let name = display_name(object);
     let this = Preconditions { uid: object.uid.clone(), resource_version: None };
     let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
     match with_api_timeout(api.delete(object.name.as_deref().unwrap_or_default(), &params)).await? {
-        Ok(_) => tracing::info!(kind = kind.kind, name, "deleted"),
+        Ok(_) => tracing::info!(kind = kind.name(), name, "deleted"),
         // Ignore a 404: the object is already deleted.
         Err(kube::Error::Api(status)) if status.code == 404 => {}
-        Err(error) => return Err(error).with_context(|| format!("cannot delete {} {name}", kind.kind)),
+        Err(error) => return Err(error).with_context(|| format!("cannot delete {} {name}", kind.name())),
     }
     Ok(())
 }
 
-fn warn_skipped(kind: &UninstallKind, name: &str, why: &str) {
-    tracing::warn!(kind = kind.kind, name, why, "left an object as it is");
+fn warn_skipped(kind: Kind, name: &str, why: &str) {
+    tracing::warn!(kind = kind.name(), name, why, "left an object as it is");
 }
 
 async fn api_call<T>(what: &str, request: impl Future<Output = Result<T, kube::Error>>) -> Result<T> {

@@ -1,6 +1,6 @@
 //! Finds the Deployments and ServiceAccounts of Gateways, and removes the agents' status from Gateways and their like.
 
-use super::kinds::{GATEWAY, GATEWAY_WORKLOADS, UninstallKind, WITH_GATEWAY_STATUS};
+use super::kinds::{GATEWAY_WORKLOADS, WITH_GATEWAY_STATUS, built_in, served};
 use super::pagination::PagedList;
 use super::routes::{is_forbidden, remove_status, without_our_entries};
 use super::{Uninstaller, delete, display_name};
@@ -10,6 +10,7 @@ use kube::api::ApiResource;
 use kube::core::ObjectMeta;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::is_managed;
+use sealane_core::kind::Kind;
 use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -18,16 +19,16 @@ impl Uninstaller {
     /// Deletes the Gateways' pods and status. Their Services are deleted with the agents' other Services.
     pub(super) async fn remove_ingress(&self) -> Result<()> {
         for (kind, object) in self.find_gateway_workloads().await? {
-            delete(&self.api_in(object.namespace.as_deref(), &kind.resource("v1")), kind, &object).await?;
+            delete(&self.api_in(object.namespace.as_deref(), &built_in(kind)), kind, &object).await?;
         }
-        for kind in &WITH_GATEWAY_STATUS {
-            let Some(resource) = kind.served(&self.client).await? else { continue };
+        for kind in WITH_GATEWAY_STATUS {
+            let Some(resource) = served(&self.client, kind).await? else { continue };
             for object in list_if_allowed(&self.api_in(None, &resource), kind, None).await? {
                 let api = self.api_in(object.namespace.as_deref(), &resource);
                 remove_status(&api, object.name.as_deref().unwrap_or_default(), without_our_status)
                     .await
                     .with_context(|| {
-                        format!("cannot remove the status of {} {}", kind.kind, display_name(&object))
+                        format!("cannot remove the status of {} {}", kind.name(), display_name(&object))
                     })?;
             }
         }
@@ -35,15 +36,15 @@ impl Uninstaller {
     }
 
     /// Lists by namespace, because the agents may have these rights only in some.
-    pub(super) async fn find_gateway_workloads(&self) -> Result<Vec<(&'static UninstallKind, ObjectMeta)>> {
+    pub(super) async fn find_gateway_workloads(&self) -> Result<Vec<(Kind, ObjectMeta)>> {
         let mut found = Vec::new();
-        let Some(resource) = GATEWAY.served(&self.client).await? else { return Ok(found) };
-        let gateways = list_if_allowed(&self.api_in(None, &resource), &GATEWAY, None).await?;
+        let Some(resource) = served(&self.client, Kind::Gateway).await? else { return Ok(found) };
+        let gateways = list_if_allowed(&self.api_in(None, &resource), Kind::Gateway, None).await?;
         let namespaces: BTreeSet<String> =
             gateways.into_iter().filter_map(|gateway| gateway.namespace).collect();
         for namespace in &namespaces {
-            for kind in &GATEWAY_WORKLOADS {
-                let api = self.api_in(Some(namespace), &kind.resource("v1"));
+            for kind in GATEWAY_WORKLOADS {
+                let api = self.api_in(Some(namespace), &built_in(kind));
                 let labelled =
                     list_if_allowed(&api, kind, Some(format!("{MANAGED_BY}={MANAGER_NAME}"))).await?;
                 found.extend(
@@ -65,7 +66,7 @@ impl Uninstaller {
 /// Lists objects. The agents have no rights where ingress is off, so a forbidden list counts as empty.
 async fn list_if_allowed(
     api: &Api<LenientObject>,
-    kind: &UninstallKind,
+    kind: Kind,
     selector: Option<String>,
 ) -> Result<Vec<ObjectMeta>> {
     let (mut pages, mut found) = (PagedList::new(api, kind, selector), Vec::new());

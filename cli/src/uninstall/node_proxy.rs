@@ -1,6 +1,6 @@
 //! Removes the node proxy while the agents still run, so that they can take its pods out of the mesh without a failed call.
 
-use super::kinds::{CLUSTER_RBAC_KINDS, DAEMON_SET, POD, UninstallKind};
+use super::kinds::{CLUSTER_RBAC_KINDS, built_in};
 use super::ownership::OwnershipCheck;
 use super::pagination::PagedList;
 use super::{POLL_INTERVAL, Uninstaller, api_call, delete, warn_skipped};
@@ -12,6 +12,7 @@ use kube::api::ListParams;
 use kube::core::ObjectMeta;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::worker_condition::PodTarget;
+use sealane_core::kind::Kind;
 use sealane_core::node_mode::{NODE_PROXY, WORKER_ANNOTATION};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -23,12 +24,12 @@ impl Uninstaller {
     /// The node proxy's DaemonSet. The chart grants the right to read it only with the node proxy.
     pub(super) async fn find_node_proxy(&self) -> Result<Option<ObjectMeta>> {
         let request =
-            ResourceAttributes { namespace: Some(NODE_PROXY.to_owned()), ..get_request(&DAEMON_SET) };
+            ResourceAttributes { namespace: Some(NODE_PROXY.to_owned()), ..get_request(Kind::DaemonSet) };
         let read = async {
             if !access_review::is_allowed(&self.client, request).await? && !self.has_supervisors().await? {
                 return Ok(None);
             }
-            self.node_proxy_api(&DAEMON_SET).get_opt(NODE_PROXY).await
+            self.node_proxy_api(Kind::DaemonSet).get_opt(NODE_PROXY).await
         };
         let found = api_call("read the node proxy's DaemonSet", read).await?;
         Ok(found.map(|daemon_set| daemon_set.metadata))
@@ -36,17 +37,17 @@ impl Uninstaller {
 
     async fn has_supervisors(&self) -> kube::Result<bool> {
         let some = ListParams::default().labels("app.kubernetes.io/component=node-proxy").limit(1);
-        Ok(!self.node_proxy_api(&POD).list(&some).await?.items.is_empty())
+        Ok(!self.node_proxy_api(Kind::Pod).list(&some).await?.items.is_empty())
     }
 
-    fn node_proxy_api(&self, kind: &UninstallKind) -> Api<LenientObject> {
-        Api::namespaced_with(self.client.clone(), NODE_PROXY, &kind.resource(kind.versions[0]))
+    fn node_proxy_api(&self, kind: Kind) -> Api<LenientObject> {
+        Api::namespaced_with(self.client.clone(), NODE_PROXY, &built_in(kind))
     }
 
     pub(super) async fn remove_node_proxy(&self) -> Result<()> {
         let daemon_set = self.find_node_proxy().await?;
         if let Some(daemon_set) = &daemon_set {
-            delete(&self.node_proxy_api(&DAEMON_SET), &DAEMON_SET, daemon_set).await?;
+            delete(&self.node_proxy_api(Kind::DaemonSet), Kind::DaemonSet, daemon_set).await?;
             let deadline = Instant::now() + RELEASE_TIMEOUT;
             while Instant::now() < deadline && !self.enrolled_pods().await?.is_empty() {
                 sleep(POLL_INTERVAL).await;
@@ -68,14 +69,14 @@ impl Uninstaller {
     }
 
     /// The ClusterRole that lets the agents patch pods, or its binding. The chart grants the right to read them only if they may exist.
-    pub(super) async fn find_node_rbac(&self, kind: &UninstallKind) -> Result<Option<ObjectMeta>> {
+    pub(super) async fn find_node_rbac(&self, kind: Kind) -> Result<Option<ObjectMeta>> {
         let read = async {
             if !access_review::is_allowed(&self.client, get_request(kind)).await? {
                 return Ok(None);
             }
             self.cluster_api(kind).get_metadata_opt(NODE_PROXY).await
         };
-        let Some(found) = api_call(&format!("get {} {NODE_PROXY}", kind.kind), read).await? else {
+        let Some(found) = api_call(&format!("get {} {NODE_PROXY}", kind.name()), read).await? else {
             return Ok(None);
         };
         if !OwnershipCheck::NodeProxyChart.holds(&found.metadata) {
@@ -87,7 +88,7 @@ impl Uninstaller {
 
     /// Removes the agents' right to patch pods, which Helm keeps.
     pub(super) async fn remove_node_rbac(&self) -> Result<()> {
-        for kind in &CLUSTER_RBAC_KINDS {
+        for kind in CLUSTER_RBAC_KINDS {
             if let Some(object) = self.find_node_rbac(kind).await? {
                 delete(&self.cluster_api(kind), kind, &object).await?;
             }
@@ -95,13 +96,13 @@ impl Uninstaller {
         Ok(())
     }
 
-    fn cluster_api(&self, kind: &UninstallKind) -> Api<LenientObject> {
-        Api::all_with(self.client.clone(), &kind.resource(kind.versions[0]))
+    fn cluster_api(&self, kind: Kind) -> Api<LenientObject> {
+        Api::all_with(self.client.clone(), &built_in(kind))
     }
 
     async fn enrolled_pods(&self) -> Result<Vec<ObjectMeta>> {
-        let pods: Api<LenientObject> = self.cluster_api(&POD);
-        let (mut pages, mut enrolled) = (PagedList::new(&pods, &POD, None), Vec::new());
+        let pods: Api<LenientObject> = self.cluster_api(Kind::Pod);
+        let (mut pages, mut enrolled) = (PagedList::new(&pods, Kind::Pod, None), Vec::new());
         while let Some(page) = pages.next().await? {
             let all = page.into_iter().map(|pod| pod.metadata);
             enrolled.extend(all.filter(|pod| {
@@ -113,10 +114,10 @@ impl Uninstaller {
 }
 
 /// The access review for reading the node proxy's object of this kind.
-fn get_request(kind: &UninstallKind) -> ResourceAttributes {
+fn get_request(kind: Kind) -> ResourceAttributes {
     ResourceAttributes {
-        group: Some(kind.group.to_owned()),
-        resource: Some(kind.plural.to_owned()),
+        group: Some(kind.group().to_owned()),
+        resource: Some(kind.plural().to_owned()),
         verb: Some("get".to_owned()),
         name: Some(NODE_PROXY.to_owned()),
         ..ResourceAttributes::default()

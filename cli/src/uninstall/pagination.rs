@@ -1,12 +1,13 @@
 //! Paginated listing of all objects of a kind.
 
-use super::kinds::UninstallKind;
+use super::kinds::only_name;
 use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result};
 use kube::Api;
 use kube::api::ListParams;
 use kube::core::{ObjectList, Request};
 use sealane_agent_k8s::object::LenientObject;
+use sealane_core::kind::Kind;
 
 /// The number of objects per page.
 pub(super) const PAGE_SIZE: u32 = 500;
@@ -19,7 +20,7 @@ pub(super) type ObjectPage = Vec<LenientObject>;
 /// Lists the metadata of all objects of a kind, with only one page in memory.
 pub(super) struct PagedList<'a> {
     api: &'a Api<LenientObject>,
-    kind: &'a UninstallKind,
+    kind: Kind,
     label: Option<String>,
     /// The continue token of the next page; `None` after the last one.
     next: Option<String>,
@@ -27,7 +28,7 @@ pub(super) struct PagedList<'a> {
 }
 
 impl<'a> PagedList<'a> {
-    pub(super) fn new(api: &'a Api<LenientObject>, kind: &'a UninstallKind, label: Option<String>) -> Self {
+    pub(super) fn new(api: &'a Api<LenientObject>, kind: Kind, label: Option<String>) -> Self {
         PagedList { api, kind, label, next: Some(String::new()), relists: 0 }
     }
 
@@ -35,7 +36,7 @@ impl<'a> PagedList<'a> {
         while let Some(token) = self.next.take() {
             let params = ListParams {
                 label_selector: self.label.clone(),
-                field_selector: self.kind.name.map(|name| format!("metadata.name={name}")),
+                field_selector: only_name(self.kind).map(|name| format!("metadata.name={name}")),
                 limit: Some(PAGE_SIZE),
                 continue_token: Some(token.clone()).filter(|t| !t.is_empty()),
                 ..ListParams::default()
@@ -57,7 +58,7 @@ impl<'a> PagedList<'a> {
                 answer => {
                     answer
                         .and_then(|a| a.map_err(Into::into))
-                        .with_context(|| format!("cannot list {}", self.kind.plural))?;
+                        .with_context(|| format!("cannot list {}", self.kind.plural()))?;
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Removes the agents' entries from the status of routes, TrafficPolicies, EgressPolicies and foreign objects. Other controllers' entries stay.
 
-use super::kinds::WITH_ROUTE_STATUS;
+use super::kinds::{WITH_ROUTE_STATUS, served};
 use super::pagination::PagedList;
 use super::{Uninstaller, display_name};
 use crate::k8s::with_api_timeout;
@@ -51,8 +51,8 @@ fn end_if_forbidden<T>(error: anyhow::Error) -> Result<Option<T>> {
 
 impl Uninstaller {
     pub(super) async fn remove_route_statuses(&self) -> Result<()> {
-        for kind in &WITH_ROUTE_STATUS {
-            let Some(resource) = kind.served(&self.client).await? else { continue };
+        for kind in WITH_ROUTE_STATUS {
+            let Some(resource) = served(&self.client, kind).await? else { continue };
             let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
             let mut pages = PagedList::new(&all, kind, None);
             while let Some(page) = pages.next().await.or_else(end_if_forbidden)? {
@@ -61,7 +61,7 @@ impl Uninstaller {
                     let (Some(namespace), Some(name)) = (&object.namespace, &object.name) else { continue };
                     let api = Api::namespaced_with(self.client.clone(), namespace, &resource);
                     let what =
-                        || format!("cannot remove the status of {} {}", kind.kind, display_name(object));
+                        || format!("cannot remove the status of {} {}", kind.name(), display_name(object));
                     remove_status(&api, name, |object| without_our_entries(&object.data["status"]))
                         .await
                         .with_context(what)?;

@@ -65,7 +65,7 @@ async fn page_is_deleted_before_next_is_listed() {
         client: api_server(requests.clone(), imports),
         namespace: "sealane-system".parse().unwrap(),
     };
-    let (kind, label) = &LABELLED_KINDS[0];
+    let (kind, label) = LABELLED_KINDS[0];
     cleaner.delete_labelled(kind, label).await.unwrap();
     let expected = [
         "LIST ",

@@ -1,5 +1,6 @@
 //! What a translation reads beside the objects of its own kinds.
 
+use sealane_core::kind::Kind;
 use sealane_core::model::service::Port;
 use sealane_core::name::Namespace;
 use sealane_route::object::{ObjectKey, RoutingObject, Target};
@@ -37,17 +38,29 @@ impl IngressKind {
         Self::ConfigMap,
     ];
 
+    /// The row in the table of kinds.
+    #[must_use]
+    pub const fn kind(self) -> Kind {
+        match self {
+            Self::GatewayClass => Kind::GatewayClass,
+            Self::Gateway => Kind::Gateway,
+            Self::ListenerSet => Kind::ListenerSet,
+            Self::BackendTlsPolicy => Kind::BackendTlsPolicy,
+            Self::Secret => Kind::Secret,
+            Self::ConfigMap => Kind::ConfigMap,
+        }
+    }
+
+    /// The value for a row in the table of kinds, if it has one.
+    #[must_use]
+    pub fn of(kind: Kind) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.kind() == kind)
+    }
+
     /// The kind's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::GatewayClass => "GatewayClass",
-            Self::Gateway => "Gateway",
-            Self::ListenerSet => "ListenerSet",
-            Self::BackendTlsPolicy => "BackendTLSPolicy",
-            Self::Secret => "Secret",
-            Self::ConfigMap => "ConfigMap",
-        }
+        self.kind().name()
     }
 }
 

@@ -19,6 +19,7 @@ pub use error_text::describe_api_error;
 pub use error_text::describe_watch_error;
 pub use event::AgentEventRecorder;
 pub use event::{EventSpec, event, pod_reference, record_event};
+pub use object::api_resource;
 pub use restore_detection::{RelistReason, RelistSignal, RestoreDetector};
 pub use token_review::{TokenReviewClient, TokenReviewError};
 

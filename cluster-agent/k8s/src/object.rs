@@ -5,12 +5,22 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use kube::api::ApiResource;
+use kube::api::{ApiResource, GroupVersionKind};
 use kube::core::DynamicResourceScope;
+use sealane_core::kind::Kind;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
+
+/// The API resource of a kind in one version.
+#[must_use]
+pub fn api_resource(kind: Kind, version: &str) -> ApiResource {
+    ApiResource::from_gvk_with_plural(
+        &GroupVersionKind::gvk(kind.group(), version, kind.name()),
+        kind.plural(),
+    )
+}
 
 /// An object whose kind is known only at run time.
 #[derive(Debug, Clone, PartialEq)]

@@ -22,6 +22,7 @@ mod namespace;
 mod node;
 mod node_mode;
 mod node_outage;
+mod object_key;
 mod parse_error;
 mod pod;
 mod pod_cidrs;

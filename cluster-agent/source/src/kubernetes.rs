@@ -6,23 +6,25 @@
 //! again; the initial sync is complete when every kind was listed once or is optional and absent.
 
 mod cache;
+mod collection;
+mod event;
 mod foreign;
 mod ingress;
-mod kind;
 mod list_watch;
 mod partial_object;
 mod route_lookup;
 mod routing;
 
-pub use kind::PODS_RESOURCE;
+pub use collection::PODS_RESOURCE;
 pub use route_lookup::{RouteLookup, look_up_route};
 
 use crate::SourceEvent;
 use cache::KubernetesSourceState;
+use collection::Collection;
+use event::ListWatchEvent;
 use futures::stream::{BoxStream, StreamExt, select_all};
-use kind::Collection;
 use kube::Client;
-use list_watch::{ListWatchEvent, follow};
+use list_watch::follow;
 use routing::{SlimReferenceGrant, SlimRoute};
 use sealane_agent_ingress::inputs::IngressOptions;
 use tokio::sync::{mpsc, watch};

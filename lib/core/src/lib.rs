@@ -2,6 +2,7 @@
 //!
 //! - `name`, `identity`, `time`: validated names, ids and SPIFFE IDs, timestamps and durations.
 //! - `net`: CIDR ranges, the ports of proxies, and the SNI names that they send.
+//! - `kind`: the table of Kubernetes kinds.
 //! - `labels`, `node_mode`: Kubernetes labels, annotations and names that the agent and the CLI share.
 //! - `model`: services, endpoints, gateways and trust bundles.
 //! - `state`, `command`, `reply`, `apply`: the replicated state, and how a command changes it; `state::endpoint_set` and
@@ -22,6 +23,7 @@ pub mod compute;
 pub mod diagnostics;
 pub mod identity;
 pub mod intern;
+pub mod kind;
 pub mod labels;
 pub mod model;
 pub mod name;

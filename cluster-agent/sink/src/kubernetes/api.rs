@@ -3,17 +3,20 @@
 use super::cache::object::{ObjectKey, SinkKind};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, ApiResource, GroupVersionKind};
+use kube::api::{Api, ApiResource};
 use kube::core::Status;
 use kube::{Client, Error};
+use sealane_agent_k8s::api_resource;
 use sealane_agent_k8s::leader_election::LEADER_WRITE_TIMEOUT;
 use sealane_agent_k8s::object::LenientObject;
+use sealane_core::kind::Kind;
 use std::future::Future;
 
 /// The API group of ServiceImports and ServiceExports.
-pub(super) const MCS_API_GROUP: &str = "multicluster.x-k8s.io";
+pub(super) const MCS_API_GROUP: &str = Kind::ServiceImport.group();
 /// The supported API versions of ServiceImports and ServiceExports, in order of preference. Their schemas are the same.
-pub(super) const MCS_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
+pub(super) const MCS_VERSIONS: [&str; 2] =
+    [Kind::ServiceImport.versions()[0], Kind::ServiceImport.versions()[1]];
 
 /// The served versions of imports and exports. Their CRDs may be of different releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,16 +132,10 @@ pub(crate) struct SinkApiResources {
 impl SinkApiResources {
     /// Creates the API resource descriptors, with the ServiceImport and ServiceExport versions that the API server serves.
     pub(super) fn new(client: Client, versions: McsApiVersions) -> Self {
-        let mcs = |kind: SinkKind, version, plural| {
-            ApiResource::from_gvk_with_plural(
-                &GroupVersionKind::gvk(MCS_API_GROUP, version, kind.as_str()),
-                plural,
-            )
-        };
         SinkApiResources {
             client,
-            import: mcs(SinkKind::Import, versions.imports, "serviceimports"),
-            export: mcs(SinkKind::Export, versions.exports, "serviceexports"),
+            import: api_resource(Kind::ServiceImport, versions.imports),
+            export: api_resource(Kind::ServiceExport, versions.exports),
             service: ApiResource::erase::<Service>(&()),
             slice: ApiResource::erase::<EndpointSlice>(&()),
         }

@@ -1,11 +1,11 @@
 //! The state machine that turns watch events into source events. No I/O.
 
+use super::collection::{Collection, ObjectName, is_only_for_gateways, mesh_kinds};
+use super::event::{ListWatchEvent, ParsedObject};
 use super::ingress::{self, FirstList};
-use super::kind::{Collection, ObjectName, WatchedKind};
-use super::list_watch::{ListWatchEvent, ParsedObject};
 use crate::{ProblemOutcome, SourceEvent, SourceProblem, UnlistedKinds, UnreadableKinds};
-use sealane_agent_model::index::{FieldError, FieldErrors, IndexChange, IndexedObject, IngressSync};
-use sealane_core::name::ServiceKey;
+use sealane_agent_model::index::{IndexChange, IngressSync};
+use sealane_core::kind::Kind;
 use std::collections::BTreeMap;
 
 /// The maximum number of problems with objects that are reported. Without a limit there could be one per object.
@@ -56,7 +56,7 @@ impl KubernetesSourceState {
     /// The state before any list. `for_gateways` is empty if the agent runs no Gateways.
     pub(super) fn new(for_gateways: Vec<Collection>) -> Self {
         let ingress_sync = if for_gateways.is_empty() { IngressSync::Disabled } else { IngressSync::Listing };
-        let all = WatchedKind::ALL.into_iter().map(Collection::from).chain(for_gateways);
+        let all = mesh_kinds().map(Collection::from).chain(for_gateways);
         KubernetesSourceState {
             kinds: all.map(|collection| (collection, WatchedKindState::default())).collect(),
             ingress_sync,
@@ -84,7 +84,7 @@ impl KubernetesSourceState {
 
     /// What to report if the agent may not list a collection; `None` if running without it does no harm.
     fn forbidden_message(&self, collection: &Collection) -> Option<String> {
-        if collection.kind == WatchedKind::EgressPolicy {
+        if collection.kind == Kind::EgressPolicy {
             return Some(EGRESS_FORBIDDEN_MESSAGE.to_owned());
         }
         // The mesh runs without these objects, but Gateways wait for them.
@@ -107,7 +107,7 @@ impl KubernetesSourceState {
         // Send `EndpointWatchDown` before the changes. Only the EndpointSlice watch counts: endpoints are still tracked if
         // pods cannot be read.
         let endpoint_watch_down =
-            self.kinds.get(&Collection::from(WatchedKind::Slice)).is_some_and(|k| k.failure.is_some());
+            self.kinds.get(&Collection::from(Kind::EndpointSlice)).is_some_and(|k| k.failure.is_some());
         if std::mem::replace(&mut self.endpoint_watch_down, endpoint_watch_down) != endpoint_watch_down {
             events.push(SourceEvent::EndpointWatchDown(endpoint_watch_down));
         }
@@ -126,14 +126,13 @@ impl KubernetesSourceState {
             events.push(SourceEvent::IngressSync(sync));
         }
         let unlisted = UnlistedKinds {
-            egress_policies: self.is_unlisted(WatchedKind::EgressPolicy),
-            foreign_meshes: self.is_unlisted(WatchedKind::ForeignMesh),
+            egress_policies: self.is_unlisted(Kind::EgressPolicy),
+            foreign_meshes: self.is_unlisted(Kind::ForeignMesh),
         };
         if std::mem::replace(&mut self.unlisted, unlisted) != unlisted {
             events.push(SourceEvent::Unlisted(unlisted));
         }
-        let mut of_mesh =
-            self.kinds.iter().filter(|(collection, _)| !matches!(collection.kind, WatchedKind::Ingress(_)));
+        let mut of_mesh = self.kinds.iter().filter(|(collection, _)| !is_only_for_gateways(collection.kind));
         if !self.ready && of_mesh.all(|(_, state)| state.first_list != FirstList::Pending) {
             self.ready = true;
             events.push(SourceEvent::Ready);
@@ -141,7 +140,7 @@ impl KubernetesSourceState {
         events
     }
 
-    fn is_unlisted(&self, kind: WatchedKind) -> bool {
+    fn is_unlisted(&self, kind: Kind) -> bool {
         let state = self.kinds.get(&Collection::from(kind));
         state.is_some_and(|state| !matches!(state.first_list, FirstList::Pending | FirstList::Complete))
     }
@@ -153,7 +152,7 @@ impl KubernetesSourceState {
 }
 
 impl WatchedKindState {
-    fn on(&mut self, kind: WatchedKind, event: ListWatchEvent, out: &mut PendingSourceEvents) {
+    fn on(&mut self, kind: Kind, event: ListWatchEvent, out: &mut PendingSourceEvents) {
         match event {
             ListWatchEvent::ListStarted => {
                 // A new list does not clear the kind's recorded failure yet: a list may restart repeatedly without
@@ -204,7 +203,7 @@ impl WatchedKindState {
         out.failures |= self.failure.take().is_some();
     }
 
-    fn put(&mut self, kind: WatchedKind, seen: ParsedObject, out: &mut PendingSourceEvents) {
+    fn put(&mut self, kind: Kind, seen: ParsedObject, out: &mut PendingSourceEvents) {
         let ParsedObject { name, version, part, mut problems } = seen;
         let cached = self.objects.get_mut(&name);
         if let Some(cached) = cached {
@@ -228,7 +227,7 @@ impl WatchedKindState {
                 let sent = part.is_some();
                 match part {
                     Some(part) => out.changes.push(IndexChange::Put(part)),
-                    None if sent_before => out.changes.extend(kind.key(&name).map(IndexChange::Remove)),
+                    None if sent_before => out.changes.extend(name.key(kind).map(IndexChange::Remove)),
                     None => {}
                 }
                 sent
@@ -238,16 +237,16 @@ impl WatchedKindState {
         self.objects.insert(name, TrackedObject { version, list: self.list, sent });
     }
 
-    fn remove(&mut self, kind: WatchedKind, name: &ObjectName, out: &mut PendingSourceEvents) {
+    fn remove(&mut self, kind: Kind, name: &ObjectName, out: &mut PendingSourceEvents) {
         let Some(cached) = self.objects.remove(name) else { return };
         out.problems |= self.problems.remove(name).is_some();
         if cached.sent {
-            out.changes.extend(kind.key(name).map(IndexChange::Remove));
+            out.changes.extend(name.key(kind).map(IndexChange::Remove));
         }
     }
 
     /// Removes the objects that a completed list did not contain.
-    fn sweep(&mut self, kind: WatchedKind, out: &mut PendingSourceEvents) {
+    fn sweep(&mut self, kind: Kind, out: &mut PendingSourceEvents) {
         let list = self.list;
         let gone: Vec<ObjectName> = self
             .objects
@@ -258,35 +257,6 @@ impl WatchedKindState {
         for name in gone {
             self.remove(kind, &name, out);
         }
-    }
-}
-
-impl ParsedObject {
-    /// Creates the record of an object from its conversion result and its dropped fields.
-    pub(super) fn new(
-        kind: WatchedKind,
-        (name, service): (ObjectName, Option<ServiceKey>),
-        version: &str,
-        part: Result<Option<IndexedObject>, FieldError>,
-        field_errors: FieldErrors,
-    ) -> Self {
-        let problem = |FieldError { field, reason }, outcome| SourceProblem {
-            file: kind.resource().to_owned(),
-            document: 0,
-            object: Some(name.to_string()),
-            service: service.clone(),
-            field,
-            reason,
-            outcome,
-        };
-        let (part, problems) = match part {
-            Ok(part) => {
-                let left_out = field_errors.into_iter().map(|flaw| problem(flaw, ProblemOutcome::LeftOut));
-                (Some(part), left_out.collect())
-            }
-            Err(flaw) => (None, vec![problem(flaw, ProblemOutcome::Refused)]),
-        };
-        ParsedObject { version: version.into(), part, problems, name }
     }
 }
 

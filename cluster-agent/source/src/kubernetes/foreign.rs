@@ -1,9 +1,9 @@
 //! The wire types of ForeignMeshes and ForeignServices.
 
-use super::kind::WatchedKind;
 use super::partial_object::{SlimMetadata, SlimObject};
 use sealane_agent_model::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject};
+use sealane_core::kind::Kind;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub(super) struct SlimForeign<const IS_MESH: bool> {
 }
 
 impl<const IS_MESH: bool> SlimObject for SlimForeign<IS_MESH> {
-    const KIND: WatchedKind = if IS_MESH { WatchedKind::ForeignMesh } else { WatchedKind::ForeignService };
+    const KIND: Kind = if IS_MESH { Kind::ForeignMesh } else { Kind::ForeignService };
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata

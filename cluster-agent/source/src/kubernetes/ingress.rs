@@ -1,12 +1,14 @@
 //! The watches that only Gateways need, and the decision when their lists are complete.
 
-use super::kind::{Collection, WatchedKind};
-use super::list_watch::{ListWatchEvent, follow_in};
+use super::collection::{Collection, is_only_for_gateways};
+use super::event::ListWatchEvent;
+use super::list_watch::follow_in;
 use super::partial_object::{SlimMetadata, SlimObject};
 use futures::stream::{BoxStream, StreamExt};
 use kube::Client;
 use sealane_agent_ingress::inputs::{IngressKind, IngressNamespaces, IngressOptions};
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, IngressSync};
+use sealane_core::kind::Kind;
 use sealane_route::kind::ObjectKind;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -40,7 +42,7 @@ impl<'de, const KIND: usize> Deserialize<'de> for UntypedObject<KIND> {
 }
 
 impl<const KIND: usize> SlimObject for UntypedObject<KIND> {
-    const KIND: WatchedKind = WatchedKind::Ingress(IngressKind::ALL[KIND]);
+    const KIND: Kind = IngressKind::ALL[KIND].kind();
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -53,7 +55,7 @@ impl<const KIND: usize> SlimObject for UntypedObject<KIND> {
 
 /// What the agent watches only for Gateways. The parameters of a GatewayClass may be in the agent's own namespace.
 pub(super) fn collections(options: &IngressOptions) -> Vec<Collection> {
-    let of_kind = |kind| {
+    let of_kind = |kind: IngressKind| {
         let namespaces: BTreeSet<_> = match (kind, &options.namespaces) {
             (IngressKind::Secret, IngressNamespaces::Listed(listed)) => listed.iter().map(Some).collect(),
             (IngressKind::ConfigMap, IngressNamespaces::Listed(listed)) => {
@@ -61,7 +63,7 @@ pub(super) fn collections(options: &IngressOptions) -> Vec<Collection> {
             }
             _ => [None].into(),
         };
-        let kind = WatchedKind::Ingress(kind);
+        let kind = kind.kind();
         namespaces.into_iter().map(move |namespace| Collection { kind, namespace: namespace.cloned() })
     };
     IngressKind::ALL.into_iter().flat_map(of_kind).collect()
@@ -73,7 +75,7 @@ pub(super) fn stream(
     restored: &watch::Receiver<u64>,
     collection: &Collection,
 ) -> Option<BoxStream<'static, (Collection, ListWatchEvent)>> {
-    let WatchedKind::Ingress(kind) = collection.kind else { return None };
+    let kind = IngressKind::of(collection.kind)?;
     let (client, restored, namespace) = (client.clone(), restored.clone(), collection.namespace.clone());
     Some(match kind {
         IngressKind::GatewayClass => follow_in::<UntypedObject<0>>(client, restored, namespace).boxed(),
@@ -86,8 +88,8 @@ pub(super) fn stream(
 }
 
 /// Whether a translation without the objects of this extension kind would be wrong.
-pub(super) fn needs(kind: WatchedKind) -> bool {
-    matches!(kind, WatchedKind::Ingress(_) | WatchedKind::Route(_) | WatchedKind::Grant)
+pub(super) fn needs(kind: Kind) -> bool {
+    is_only_for_gateways(kind) || ObjectKind::of(kind).is_some() || kind == Kind::ReferenceGrant
 }
 
 pub(super) fn forbidden_message(collection: &Collection) -> String {
@@ -104,11 +106,7 @@ pub(super) fn sync<'a>(lists: impl Iterator<Item = (&'a Collection, FirstList)>)
     let mut forbidden = BTreeSet::new();
     for (collection, list) in lists.filter(|(collection, _)| needs(collection.kind)) {
         // Every installation of Gateway API has these. A starting API server may not serve them yet.
-        let is_required = matches!(
-            collection.kind,
-            WatchedKind::Ingress(IngressKind::GatewayClass | IngressKind::Gateway)
-                | WatchedKind::Route(ObjectKind::HttpRoute)
-        );
+        let is_required = matches!(collection.kind, Kind::GatewayClass | Kind::Gateway | Kind::HttpRoute);
         match (list, &collection.namespace) {
             (FirstList::Complete, _) => {}
             (FirstList::NotServed, _) if !is_required => {}

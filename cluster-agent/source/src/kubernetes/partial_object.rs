@@ -1,7 +1,7 @@
 //! Minimal wire types with only the fields that the index needs. The parser skips everything else, above all managed fields
 //! and most of the containers of thousands of pods.
 
-use super::kind::{ObjectName, WatchedKind};
+use super::collection::ObjectName;
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -10,6 +10,7 @@ use sealane_agent_model::index::{
     self, FieldError, FieldErrors, IndexedObject, LenientDeserialize, NamespaceObject, NodeObject, NodeSpec,
     NodeStatus, PodObject, PodSpec, PodStatus, SERVICE_LABEL, ServiceExportObject, ServiceExportSpec,
 };
+use sealane_core::kind::Kind;
 use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_MANAGER};
 use sealane_core::name::ServiceKey;
 use serde::Deserialize;
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 /// A Kubernetes object type that deserializes only the fields that the agent reads.
 pub(super) trait SlimObject: DeserializeOwned + Clone + Send + 'static {
     /// The Kubernetes kind of the object.
-    const KIND: WatchedKind;
+    const KIND: Kind;
 
     /// The object's metadata.
     fn metadata(&self) -> &SlimMetadata;
@@ -160,7 +161,7 @@ impl SlimAccessPolicy {
 pub(super) struct SlimEgressPolicy(SlimAccessPolicy);
 
 impl SlimObject for SlimNamespace {
-    const KIND: WatchedKind = WatchedKind::Namespace;
+    const KIND: Kind = Kind::Namespace;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -175,7 +176,7 @@ impl SlimObject for SlimNamespace {
 }
 
 impl SlimObject for SlimNode {
-    const KIND: WatchedKind = WatchedKind::Node;
+    const KIND: Kind = Kind::Node;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -189,7 +190,7 @@ impl SlimObject for SlimNode {
 }
 
 impl SlimObject for SlimServiceExport {
-    const KIND: WatchedKind = WatchedKind::Export;
+    const KIND: Kind = Kind::ServiceExport;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -214,7 +215,7 @@ impl SlimObject for SlimServiceExport {
 }
 
 impl SlimObject for SlimService {
-    const KIND: WatchedKind = WatchedKind::Service;
+    const KIND: Kind = Kind::Service;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -239,7 +240,7 @@ impl SlimObject for SlimService {
 }
 
 impl SlimObject for SlimEndpointSlice {
-    const KIND: WatchedKind = WatchedKind::Slice;
+    const KIND: Kind = Kind::EndpointSlice;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -264,7 +265,7 @@ impl SlimObject for SlimEndpointSlice {
 }
 
 impl SlimObject for SlimPod {
-    const KIND: WatchedKind = WatchedKind::Pod;
+    const KIND: Kind = Kind::Pod;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -279,7 +280,7 @@ impl SlimObject for SlimPod {
 }
 
 impl SlimObject for SlimAccessPolicy {
-    const KIND: WatchedKind = WatchedKind::Policy;
+    const KIND: Kind = Kind::AccessPolicy;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -292,7 +293,7 @@ impl SlimObject for SlimAccessPolicy {
 }
 
 impl SlimObject for SlimEgressPolicy {
-    const KIND: WatchedKind = WatchedKind::EgressPolicy;
+    const KIND: Kind = Kind::EgressPolicy;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.0.metadata

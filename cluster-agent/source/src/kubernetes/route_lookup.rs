@@ -1,6 +1,6 @@
 //! Asks the API server whether a route, a TrafficPolicy or an EgressPolicy exists. The watch cannot tell, because it may lag.
 
-use super::kind::{Collection, WatchedKind};
+use super::collection::Collection;
 use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
@@ -20,14 +20,14 @@ pub enum RouteLookup {
 
 /// Looks an object up with a consistent read; `None` if that fails. The caller sets the timeout.
 pub async fn look_up_route(client: &Client, key: &IndexedObjectKey) -> Option<RouteLookup> {
-    let (kind, namespace, name) = match key {
-        IndexedObjectKey::Route(key) => (WatchedKind::Route(key.kind), &key.namespace, &key.name),
-        IndexedObjectKey::EgressPolicy(key) => (WatchedKind::EgressPolicy, &key.namespace, &key.name),
+    let (namespace, name) = match key {
+        IndexedObjectKey::Route(key) => (&key.namespace, &key.name),
+        IndexedObjectKey::EgressPolicy(key) => (&key.namespace, &key.name),
         _ => return None,
     };
     // Unlike a GET of the object, a list responds with 404 only if the kind is missing.
     let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
-    let routes = Collection { kind, namespace: Some(namespace.clone()) };
+    let routes = Collection { kind: key.kind(), namespace: Some(namespace.clone()) };
     for collection in routes.paths().into_iter().map(Request::new) {
         let response = client.send(collection.list_metadata(&by_name).ok()?.map(Into::into)).await.ok()?;
         match response.status().as_u16() {

@@ -1,16 +1,11 @@
-//! The wire types of routes, TrafficPolicies and ReferenceGrants, and the check whether the API server has them.
+//! The wire types of routes, TrafficPolicies and ReferenceGrants.
 
-use super::kind::WatchedKind;
 use super::partial_object::{SlimMetadata, SlimObject};
-use kube::Client;
-use kube::api::ListParams;
-use kube::core::Request;
-use sealane_agent_k8s::API_REQUEST_TIMEOUT;
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, ReferenceGrant, StoredStatus};
+use sealane_core::kind::Kind;
 use sealane_route::kind::ObjectKind;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use tokio::time::timeout;
 
 /// A route or a TrafficPolicy. `KIND` is an index into [`ObjectKind::ALL`].
 #[derive(Debug, Clone)]
@@ -32,7 +27,7 @@ struct RouteFields {
 }
 
 impl<const KIND: usize> SlimObject for SlimRoute<KIND> {
-    const KIND: WatchedKind = WatchedKind::Route(ObjectKind::ALL[KIND]);
+    const KIND: Kind = ObjectKind::ALL[KIND].kind();
 
     fn metadata(&self) -> &SlimMetadata {
         &self.0.metadata
@@ -55,7 +50,7 @@ pub(super) struct SlimReferenceGrant {
 }
 
 impl SlimObject for SlimReferenceGrant {
-    const KIND: WatchedKind = WatchedKind::Grant;
+    const KIND: Kind = Kind::ReferenceGrant;
 
     fn metadata(&self) -> &SlimMetadata {
         &self.metadata
@@ -66,30 +61,4 @@ impl SlimObject for SlimReferenceGrant {
             ReferenceGrant::reduce(&self.metadata.into_object_meta(), &self.spec, field_errors)?;
         Ok(Some(IndexedObject::Grant(key, grant)))
     }
-}
-
-/// Whether the agent can read a kind.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Availability {
-    /// It can, at the API path with this index.
-    At(usize),
-    NotServed,
-    Forbidden,
-    /// The API server failed, or did not respond.
-    Unknown,
-}
-
-/// Finds the first of `paths` that the API server lists. Reads only the status code, so that a missing kind logs nothing.
-pub(super) async fn probe(client: &Client, paths: &[String]) -> Availability {
-    for (index, path) in paths.iter().enumerate() {
-        let Ok(request) = Request::new(path).list(&ListParams::default().limit(1)) else { continue };
-        let response = timeout(API_REQUEST_TIMEOUT, client.send(request.map(Into::into))).await;
-        match response.ok().and_then(Result::ok).map(|response| response.status().as_u16()) {
-            Some(200) => return Availability::At(index),
-            Some(403) => return Availability::Forbidden,
-            Some(404) => {}
-            _ => return Availability::Unknown,
-        }
-    }
-    Availability::NotServed
 }

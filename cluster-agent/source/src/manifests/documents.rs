@@ -8,19 +8,20 @@ use super::split::{ObjectText, entries, json_comment_line, scalar, split_objects
 use super::yaml::{untyped, yaml};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
+use sealane_agent_ingress::inputs::IngressKind;
 use sealane_agent_model::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
-    EndpointsPart, FieldError, FieldErrors, GrantKey, IndexedEgressPolicy, IndexedObject, IndexedObjectKey,
+    EndpointsPart, FieldError, FieldErrors, IndexedEgressPolicy, IndexedObject, IndexedObjectKey,
     IndexedPolicy, LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject,
-    PolicyKey, ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey,
-    describe_parse_error, invalid_field_path, non_empty, service,
+    ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, describe_parse_error,
+    invalid_field_path, non_empty, service,
 };
-use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
+use sealane_core::kind::Kind;
+use sealane_core::name::{PodKey, ServiceKey, ServiceName};
 use sealane_core::text::is_likely_typo;
 use sealane_route::kind::ObjectKind;
-use sealane_route::object::{GATEWAY_GROUP, ObjectKey};
+use sealane_route::object::GATEWAY_GROUP;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::borrow::Cow;
@@ -390,15 +391,19 @@ fn parse_object(
     field_errors: &mut FieldErrors,
 ) -> Result<Option<IndexedObject>, FieldError> {
     let Some(kind) = header.kind()? else { return Ok(None) };
+    if let Some(kind) = ObjectKind::of(kind) {
+        let (metadata, spec) = metadata_and_spec(text)?;
+        return IndexedObject::of_route(kind, &metadata, &spec, None);
+    }
     Ok(match kind {
-        ManifestKind::Service => Some(reduce_lenient(text, field_errors, service::reduce)?)
+        Kind::Service => Some(reduce_lenient(text, field_errors, service::reduce)?)
             .map(|(key, service)| IndexedObject::Service(key, service)),
-        ManifestKind::Pod => {
+        Kind::Pod => {
             reduce_lenient(text, field_errors, reduce_pod)?.map(|(key, pod)| IndexedObject::Pod(key, pod))
         }
-        ManifestKind::Node => Some(reduce_lenient(text, field_errors, NodeInfo::reduce)?)
+        Kind::Node => Some(reduce_lenient(text, field_errors, NodeInfo::reduce)?)
             .map(|(name, node)| IndexedObject::Node(name, node)),
-        ManifestKind::Namespace => {
+        Kind::Namespace => {
             let (name, namespace) =
                 reduce_lenient(text, field_errors, |object: NamespaceObject, field_errors| {
                     report_injection_annotations(&object.metadata, field_errors);
@@ -407,42 +412,38 @@ fn parse_object(
             field_errors.extend(namespace.mesh_label_error());
             Some(IndexedObject::Namespace(name, namespace))
         }
-        ManifestKind::Slice => reduce_lenient(text, field_errors, SliceInfo::reduce)?
+        Kind::EndpointSlice => reduce_lenient(text, field_errors, SliceInfo::reduce)?
             .map(|(key, slice)| IndexedObject::Slice(key, slice)),
-        ManifestKind::Endpoints => reduce_lenient(text, field_errors, EndpointsPart::reduce)?
+        Kind::Endpoints => reduce_lenient(text, field_errors, EndpointsPart::reduce)?
             .map(|(key, endpoints)| IndexedObject::Endpoints(key, endpoints)),
-        ManifestKind::Export => {
+        Kind::ServiceExport => {
             let (key, export) = reduce_lenient(text, field_errors, |object: ServiceExportObject, _| {
                 ServiceExport::reduce(object)
             })?;
             Some(IndexedObject::Export(key, export))
         }
-        ManifestKind::Policy => {
+        Kind::AccessPolicy => {
             let (key, policy) = reduce_policy(text, field_errors, IndexedPolicy::reduce)?;
             Some(IndexedObject::Policy(key, policy))
         }
-        ManifestKind::EgressPolicy => {
+        Kind::EgressPolicy => {
             let (key, policy) = reduce_policy(text, field_errors, IndexedEgressPolicy::reduce)?;
             Some(IndexedObject::EgressPolicy(key, policy))
         }
-        ManifestKind::Route(kind) => {
-            let (metadata, spec) = metadata_and_spec(text)?;
-            IndexedObject::of_route(kind, &metadata, &spec, None)?
-        }
-        ManifestKind::Ingress(kind) => reduce_ingress(text, kind)?,
-        ManifestKind::Grant => {
+        Kind::ReferenceGrant => {
             let (metadata, spec) = metadata_and_spec(text)?;
             let (key, grant) = ReferenceGrant::reduce(&metadata, &spec, field_errors)?;
             Some(IndexedObject::Grant(key, grant))
         }
-        ManifestKind::ForeignMesh => {
+        Kind::ForeignMesh => {
             let (key, mesh) = reduce_foreign(text, ForeignMeshSpec::parse)?;
             Some(IndexedObject::ForeignMesh(key, mesh))
         }
-        ManifestKind::ForeignService => {
+        Kind::ForeignService => {
             let (key, service) = reduce_foreign(text, ForeignServiceSpec::parse)?;
             Some(IndexedObject::ForeignService(key, service))
         }
+        _ => IngressKind::of(kind).map_or(Ok(None), |kind| reduce_ingress(text, kind))?,
     })
 }
 
@@ -493,25 +494,6 @@ fn metadata_and_spec(text: &str) -> Result<(ObjectMeta, serde_json::Value), Fiel
     Ok((yaml::<Metadata>(text)?.metadata, spec))
 }
 
-/// The object kinds that the agent reads from manifests.
-#[derive(Debug, Clone, Copy)]
-enum ManifestKind {
-    Service,
-    Pod,
-    Node,
-    Namespace,
-    Slice,
-    Endpoints,
-    Export,
-    Policy,
-    EgressPolicy,
-    Route(ObjectKind),
-    Ingress(IngressKind),
-    Grant,
-    ForeignMesh,
-    ForeignService,
-}
-
 /// The core kinds that the agent ignores. Any other unknown core kind is treated as a typo.
 const IGNORED_CORE_KINDS: [&str; 10] = [
     "Binding",
@@ -529,26 +511,13 @@ const IGNORED_CORE_KINDS: [&str; 10] = [
 impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
     /// remove an object.
-    fn kind(&self) -> Result<Option<ManifestKind>, FieldError> {
-        if let Some(kind) = self.routing_kind().or_else(|| self.ingress_kind().map(ManifestKind::Ingress)) {
+    fn kind(&self) -> Result<Option<Kind>, FieldError> {
+        if let Some(kind) = self.read_kind() {
             return Ok(Some(kind));
         }
-        Ok(Some(match (self.api_version.as_str(), self.kind.as_str()) {
+        match (self.api_version.as_str(), self.kind.as_str()) {
             ("", _) => return Err(FieldError::new("apiVersion", "is missing")),
             (_, "") => return Err(FieldError::new("kind", "is missing")),
-            ("v1", "Service") => ManifestKind::Service,
-            ("v1", "Pod") => ManifestKind::Pod,
-            ("v1", "Node") => ManifestKind::Node,
-            ("v1", "Namespace") => ManifestKind::Namespace,
-            ("v1", "Endpoints") => ManifestKind::Endpoints,
-            ("discovery.k8s.io/v1", "EndpointSlice") => ManifestKind::Slice,
-            ("multicluster.x-k8s.io/v1beta1" | "multicluster.x-k8s.io/v1alpha1", "ServiceExport") => {
-                ManifestKind::Export
-            }
-            ("sealane.dev/v1alpha1", "AccessPolicy") => ManifestKind::Policy,
-            ("sealane.dev/v1alpha1", "ForeignMesh") => ManifestKind::ForeignMesh,
-            ("sealane.dev/v1alpha1", "ForeignService") => ManifestKind::ForeignService,
-            ("sealane.dev/v1alpha1", "EgressPolicy") => ManifestKind::EgressPolicy,
             (_, kind) if kind == "AccessPolicy" || self.is_egress_policy() => {
                 return Err(FieldError::new(
                     "apiVersion",
@@ -597,30 +566,21 @@ impl DocumentHeader {
             (version, _) if version != "v1" && ["v1", "core/v1"].contains(&&*version.to_lowercase()) => {
                 return Err(FieldError::new("apiVersion", format!("{version:?} must be written v1")));
             }
-            _ => return Ok(None),
-        }))
-    }
-
-    /// The kind of a route, a TrafficPolicy or a ReferenceGrant. Other API groups have kinds with the same names.
-    fn routing_kind(&self) -> Option<ManifestKind> {
-        let (group, version) = self.api_version.split_once('/')?;
-        let is_gateway_api =
-            group == GATEWAY_GROUP && ["v1", "v1beta1", "v1alpha3", "v1alpha2"].contains(&version);
-        match ObjectKind::parse(&self.kind) {
-            Some(kind @ ObjectKind::TrafficPolicy) => {
-                (self.api_version == "sealane.dev/v1alpha1").then_some(ManifestKind::Route(kind))
-            }
-            Some(kind) => is_gateway_api.then_some(ManifestKind::Route(kind)),
-            None => (is_gateway_api && self.kind == "ReferenceGrant").then_some(ManifestKind::Grant),
+            _ => {}
         }
+        Ok(None)
     }
 
-    /// The kind of an object that only Gateways need. Other API groups have a kind Gateway too.
-    fn ingress_kind(&self) -> Option<IngressKind> {
-        let kind = IngressKind::ALL.into_iter().find(|kind| kind.as_str() == self.kind)?;
-        let is_read = match kind {
-            IngressKind::Secret | IngressKind::ConfigMap => self.api_version == "v1",
-            _ => self.api_version.split_once('/').is_some_and(|(group, _)| group == GATEWAY_GROUP),
+    /// The kind, if the agent reads it in the document's API version. Other API groups have kinds with the same names.
+    fn read_kind(&self) -> Option<Kind> {
+        let kind = Kind::parse(&self.kind).filter(|kind| kind.is_read_from_manifests())?;
+        let is_read = match self.api_version.split_once('/') {
+            // Files may have versions of Gateway API that API servers no longer serve.
+            Some((GATEWAY_GROUP, version)) if kind.group() == GATEWAY_GROUP => {
+                IngressKind::of(kind).is_some()
+                    || ["v1", "v1beta1", "v1alpha3", "v1alpha2"].contains(&version)
+            }
+            _ => kind.versions().iter().any(|version| kind.api_version(version) == self.api_version),
         };
         is_read.then_some(kind)
     }
@@ -700,39 +660,14 @@ impl DocumentHeader {
     /// The object's key, if the agent uses its kind and its name is valid.
     fn key(&self) -> Option<IndexedObjectKey> {
         let DocumentHeaderMeta { name, namespace, .. } = &self.metadata;
-        let namespace = || Namespace::parse(non_empty(namespace.as_deref()).unwrap_or("default")).ok();
-        let service = || Some(ServiceKey { namespace: namespace()?, name: ServiceName::parse(name).ok()? });
-        let name = name.clone();
-        if name.is_empty() {
-            return None;
-        }
-        if let Some(kind) = self.ingress_kind() {
-            let namespace =
-                if kind == IngressKind::GatewayClass { String::new() } else { namespace()?.to_string() };
-            return Some(IndexedObjectKey::Ingress(kind, ObjectName { namespace, name }));
-        }
-        match self.kind.as_str() {
-            "EgressPolicy" => {
-                Some(IndexedObjectKey::EgressPolicy(PolicyKey { namespace: namespace()?, name }))
-            }
-            _ if self.resembles_policy() => {
-                Some(IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name }))
-            }
-            "ReferenceGrant" => Some(IndexedObjectKey::Grant(GrantKey { namespace: namespace()?, name })),
-            "Service" => service().map(IndexedObjectKey::Service),
-            "ForeignMesh" => service().map(IndexedObjectKey::ForeignMesh),
-            "ForeignService" => service().map(IndexedObjectKey::ForeignService),
-            "ServiceExport" => service().map(IndexedObjectKey::Export),
-            "Endpoints" => service().map(IndexedObjectKey::Endpoints),
-            "EndpointSlice" => Some(IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name })),
-            "Pod" => Some(IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name: name.into() })),
-            "Node" => Some(IndexedObjectKey::Node(name)),
-            "Namespace" => Namespace::parse(&name).ok().map(IndexedObjectKey::Namespace),
-            kind => Some(IndexedObjectKey::Route(ObjectKey {
-                kind: ObjectKind::parse(kind)?,
-                namespace: namespace()?,
-                name,
-            })),
-        }
+        let kind = match Kind::parse(&self.kind) {
+            Some(Kind::EgressPolicy) => Kind::EgressPolicy,
+            _ if self.resembles_policy() => Kind::AccessPolicy,
+            // Other API groups have a kind Gateway too.
+            Some(kind) if IngressKind::of(kind).is_some() => self.read_kind()?,
+            kind => kind?,
+        };
+        let namespace = non_empty(namespace.as_deref()).unwrap_or("default");
+        IndexedObjectKey::new(kind, namespace, non_empty(Some(name))?)
     }
 }

@@ -1,5 +1,6 @@
 //! An agent's reports on its cluster's foreign meshes.
 
+use crate::kind::Kind;
 use crate::name::{ClusterName, ServiceKey};
 
 /// The state of a ForeignMesh, a ForeignService, or an export that admits foreign callers.
@@ -29,14 +30,20 @@ pub enum ForeignKind {
 }
 
 impl ForeignKind {
+    /// The row in the table of kinds.
+    #[must_use]
+    pub const fn kind(self) -> Kind {
+        match self {
+            Self::Mesh => Kind::ForeignMesh,
+            Self::Service => Kind::ForeignService,
+            Self::Export => Kind::ServiceExport,
+        }
+    }
+
     /// The Kubernetes kind.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            ForeignKind::Mesh => "ForeignMesh",
-            ForeignKind::Service => "ForeignService",
-            ForeignKind::Export => "ServiceExport",
-        }
+        self.kind().name()
     }
 }
 

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use sealane_agent_k8s::ownership;
 use sealane_agent_model::desired::Condition;
 use sealane_core::identity::FederationId;
+use sealane_core::kind::Kind;
 use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, SLICE_MANAGER, SLICE_SERVICE};
 use sealane_core::name::{EndpointId, Namespace, ServiceKey, ServiceName};
 use sealane_core::time::Revision;
@@ -47,15 +48,21 @@ pub enum SinkKind {
 }
 
 impl SinkKind {
+    /// The row in the table of kinds.
+    #[must_use]
+    pub const fn kind(self) -> Kind {
+        match self {
+            Self::Import => Kind::ServiceImport,
+            Self::Service => Kind::Service,
+            Self::Slice => Kind::EndpointSlice,
+            Self::Export => Kind::ServiceExport,
+        }
+    }
+
     /// The kind's name in the API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            SinkKind::Import => "ServiceImport",
-            SinkKind::Service => "Service",
-            SinkKind::Slice => "EndpointSlice",
-            SinkKind::Export => "ServiceExport",
-        }
+        self.kind().name()
     }
 }
 

@@ -1,7 +1,7 @@
 use super::*;
-use sealane_agent_ingress::inputs::{IngressKind, IngressNamespaces, IngressOptions};
-use sealane_agent_model::index::{IndexedObjectKey, NamespacePart};
-use sealane_core::name::Namespace;
+use sealane_agent_ingress::inputs::{IngressNamespaces, IngressOptions};
+use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, IndexedObjectKey, NamespacePart};
+use sealane_core::name::{Namespace, ServiceKey};
 
 fn name(name: &str) -> ObjectName {
     ObjectName::new("", name)
@@ -19,7 +19,7 @@ fn seen(
 ) -> ListWatchEvent {
     let service = ServiceKey::parse("shop/web").ok();
     ListWatchEvent::Object(Box::new(ParsedObject::new(
-        WatchedKind::Namespace,
+        Kind::Namespace,
         (name(named), service),
         version,
         part,
@@ -43,16 +43,16 @@ fn on(
     core: &mut KubernetesSourceState,
     events: impl IntoIterator<Item = ListWatchEvent>,
 ) -> Vec<SourceEvent> {
-    events.into_iter().for_each(|events| core.on(WatchedKind::Namespace, events));
+    events.into_iter().for_each(|events| core.on(Kind::Namespace, events));
     core.drain_events()
 }
 
 /// A synced state with the namespaces a and b, and no other objects.
 fn known() -> KubernetesSourceState {
     let mut core = KubernetesSourceState::new(Vec::new());
-    for kind in WatchedKind::ALL {
+    for kind in mesh_kinds() {
         core.on(kind, ListWatchEvent::ListStarted);
-        if kind == WatchedKind::Namespace {
+        if kind == Kind::Namespace {
             core.on(kind, object("a", "1"));
             core.on(kind, object("b", "2"));
         }
@@ -65,24 +65,24 @@ fn known() -> KubernetesSourceState {
 #[test]
 fn sync_completes_when_every_kind_was_listed() {
     let mut core = KubernetesSourceState::new(Vec::new());
-    for kind in WatchedKind::ALL {
+    for kind in mesh_kinds() {
         assert_eq!(core.drain_events(), []);
         core.on(kind, ListWatchEvent::ListStarted);
         core.on(kind, ListWatchEvent::Listed);
     }
     assert_eq!(core.drain_events(), [SourceEvent::Ready]);
-    core.on(WatchedKind::Pod, ListWatchEvent::ListStarted);
-    core.on(WatchedKind::Pod, ListWatchEvent::Listed);
+    core.on(Kind::Pod, ListWatchEvent::ListStarted);
+    core.on(Kind::Pod, ListWatchEvent::Listed);
     assert_eq!(core.drain_events(), []);
 }
 
 #[test]
 fn unserved_kind_does_not_block_sync() {
     let mut core = KubernetesSourceState::new(Vec::new());
-    for kind in WatchedKind::ALL {
+    for kind in mesh_kinds() {
         core.on(
             kind,
-            if kind == WatchedKind::Policy { ListWatchEvent::NotServed } else { ListWatchEvent::Listed },
+            if kind == Kind::AccessPolicy { ListWatchEvent::NotServed } else { ListWatchEvent::Listed },
         );
     }
     assert_eq!(core.drain_events(), [SourceEvent::Ready]);
@@ -92,7 +92,7 @@ fn unserved_kind_does_not_block_sync() {
 fn unreadable_egress_policies_do_not_block_sync_and_do_not_count_as_none() {
     for absent in [ListWatchEvent::NotServed, ListWatchEvent::Forbidden, ListWatchEvent::Skipped] {
         let mut core = KubernetesSourceState::new(Vec::new());
-        for kind in WatchedKind::ALL.into_iter().filter(|kind| *kind != WatchedKind::EgressPolicy) {
+        for kind in mesh_kinds().filter(|kind| *kind != Kind::EgressPolicy) {
             core.on(kind, ListWatchEvent::Listed);
         }
         let unlisted = UnlistedKinds { egress_policies: true, foreign_meshes: false };
@@ -103,9 +103,9 @@ fn unreadable_egress_policies_do_not_block_sync_and_do_not_count_as_none() {
             at_start.insert(0, SourceEvent::Unavailable([failure].into()));
             once_listed.insert(0, SourceEvent::Unavailable(UnreadableKinds::new()));
         }
-        core.on(WatchedKind::EgressPolicy, absent);
+        core.on(Kind::EgressPolicy, absent);
         assert_eq!(core.drain_events(), at_start);
-        core.on(WatchedKind::EgressPolicy, ListWatchEvent::Listed);
+        core.on(Kind::EgressPolicy, ListWatchEvent::Listed);
         assert_eq!(core.drain_events(), once_listed);
     }
 }
@@ -114,7 +114,7 @@ fn unreadable_egress_policies_do_not_block_sync_and_do_not_count_as_none() {
 fn unreadable_foreign_meshes_do_not_count_as_none() {
     let mut core = KubernetesSourceState::new(Vec::new());
     for (event, foreign_meshes) in [(ListWatchEvent::Forbidden, true), (ListWatchEvent::Listed, false)] {
-        core.on(WatchedKind::ForeignMesh, event);
+        core.on(Kind::ForeignMesh, event);
         assert_eq!(
             core.drain_events(),
             [SourceEvent::Unlisted(UnlistedKinds { egress_policies: false, foreign_meshes })]
@@ -206,17 +206,17 @@ fn object_that_becomes_irrelevant_is_removed() {
 #[test]
 fn failures_are_reported_by_resource_until_recovery() {
     let mut core = known();
-    core.on(WatchedKind::Pod, ListWatchEvent::Failed("watch is forbidden".to_owned()));
-    core.on(WatchedKind::Export, ListWatchEvent::Failed("gone".to_owned()));
+    core.on(Kind::Pod, ListWatchEvent::Failed("watch is forbidden".to_owned()));
+    core.on(Kind::ServiceExport, ListWatchEvent::Failed("gone".to_owned()));
     let both = [
         ("serviceexports.multicluster.x-k8s.io", "gone".to_owned()),
         ("pods", "watch is forbidden".to_owned()),
     ];
     assert_eq!(core.drain_events(), [SourceEvent::Unavailable(both.into())]);
-    core.on(WatchedKind::Pod, ListWatchEvent::Failed("watch is forbidden".to_owned()));
+    core.on(Kind::Pod, ListWatchEvent::Failed("watch is forbidden".to_owned()));
     assert_eq!(core.drain_events(), [], "told once");
-    core.on(WatchedKind::Pod, ListWatchEvent::Resumed);
-    core.on(WatchedKind::Export, ListWatchEvent::Resumed);
+    core.on(Kind::Pod, ListWatchEvent::Resumed);
+    core.on(Kind::ServiceExport, ListWatchEvent::Resumed);
     assert_eq!(core.drain_events(), [SourceEvent::Unavailable(UnreadableKinds::new())]);
 }
 
@@ -224,15 +224,15 @@ fn failures_are_reported_by_resource_until_recovery() {
 fn endpoint_watch_is_down_until_it_resumes() {
     let mut core = known();
     let unavailable = |resource| SourceEvent::Unavailable([(resource, "away".to_owned())].into());
-    core.on(WatchedKind::Pod, ListWatchEvent::Failed("away".to_owned()));
+    core.on(Kind::Pod, ListWatchEvent::Failed("away".to_owned()));
     assert_eq!(core.drain_events(), [unavailable("pods")]);
-    core.on(WatchedKind::Pod, ListWatchEvent::Resumed);
-    core.on(WatchedKind::Slice, ListWatchEvent::Failed("away".to_owned()));
+    core.on(Kind::Pod, ListWatchEvent::Resumed);
+    core.on(Kind::EndpointSlice, ListWatchEvent::Failed("away".to_owned()));
     assert_eq!(
         core.drain_events(),
         [SourceEvent::EndpointWatchDown(true), unavailable("endpointslices.discovery.k8s.io")]
     );
-    core.on(WatchedKind::Slice, ListWatchEvent::Resumed);
+    core.on(Kind::EndpointSlice, ListWatchEvent::Resumed);
     assert_eq!(
         core.drain_events(),
         [SourceEvent::EndpointWatchDown(false), SourceEvent::Unavailable(UnreadableKinds::new())]
@@ -258,16 +258,16 @@ fn secrets_are_watched_only_in_the_listed_namespaces() {
 fn gateways_wait_for_their_lists_and_the_mesh_does_not() {
     let only_shop = IngressSync::Forbidden(["shop".parse().unwrap()].into());
     for (kind, event, expected) in [
-        (IngressKind::Secret, ListWatchEvent::ListStarted, IngressSync::Listing),
-        (IngressKind::Secret, ListWatchEvent::Skipped, IngressSync::Listing),
-        (IngressKind::Secret, ListWatchEvent::Forbidden, only_shop),
-        (IngressKind::Gateway, ListWatchEvent::NotServed, IngressSync::Listing),
-        (IngressKind::ListenerSet, ListWatchEvent::NotServed, IngressSync::Complete),
-        (IngressKind::BackendTlsPolicy, ListWatchEvent::Forbidden, IngressSync::Listing),
+        (Kind::Secret, ListWatchEvent::ListStarted, IngressSync::Listing),
+        (Kind::Secret, ListWatchEvent::Skipped, IngressSync::Listing),
+        (Kind::Secret, ListWatchEvent::Forbidden, only_shop),
+        (Kind::Gateway, ListWatchEvent::NotServed, IngressSync::Listing),
+        (Kind::ListenerSet, ListWatchEvent::NotServed, IngressSync::Complete),
+        (Kind::BackendTlsPolicy, ListWatchEvent::Forbidden, IngressSync::Listing),
     ] {
         let mut core = KubernetesSourceState::new(gateway_collections());
         let (late, others): (Vec<_>, Vec<_>) =
-            core.kinds.keys().cloned().partition(|collection| collection.kind == WatchedKind::Ingress(kind));
+            core.kinds.keys().cloned().partition(|collection| collection.kind == kind);
         others.into_iter().for_each(|collection| core.on(collection, ListWatchEvent::Listed));
         let is_reported = matches!(event, ListWatchEvent::Forbidden);
         core.on(late[0].clone(), event);
