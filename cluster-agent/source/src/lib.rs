@@ -15,6 +15,7 @@ mod status;
 pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
 use sealane_agent_model::index::{IndexChange, IndexedEgressPolicy, IndexedPolicy, IngressSync};
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -104,16 +105,23 @@ impl SourceProblem {
         format!("{}{colon}{}", self.field, self.reason)
     }
 
-    /// Says, for error messages, what the agent does with the invalid object.
-    fn effect(&self) -> &'static str {
+    /// What the agent does with the invalid object.
+    fn effect(&self) -> ReportEffect {
         match self.outcome {
-            ProblemOutcome::Refused => "last valid version applies",
-            ProblemOutcome::Unused => "it is not used",
+            ProblemOutcome::Refused => ReportEffect::LastValidVersion,
+            ProblemOutcome::Unused => ReportEffect::ObjectUnused,
             ProblemOutcome::LeftOut if invalid_policy_cause(&self.reason).is_some() => {
-                "the whole policy is invalid"
+                ReportEffect::PolicyInvalid
             }
-            ProblemOutcome::LeftOut => "this is left out",
+            ProblemOutcome::LeftOut => ReportEffect::PartIgnored,
         }
+    }
+
+    fn report(&self) -> ObjectReport {
+        let object = self.object.as_ref().unwrap_or(&self.file);
+        let report =
+            ObjectReport::new(object, &self.field, ReportReason::Invalid, self.effect(), self.reason.clone());
+        ObjectReport { file: Some(self.file.clone()), ..report }
     }
 }
 
@@ -130,7 +138,7 @@ fn describe_object_problems(problems: &[&SourceProblem]) -> String {
     let SourceProblem { file, object, .. } = first;
     let object = object.as_ref().map(|object| format!("{object}: ")).unwrap_or_default();
     let errors: Vec<String> = problems.iter().map(|problem| problem.field_and_reason()).collect();
-    let effect = first.effect();
+    let effect = first.effect().describe(&first.field);
     format!("{object}{} ({file}: {effect})", errors.join("; "))
 }
 

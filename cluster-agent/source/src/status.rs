@@ -1,7 +1,7 @@
 //! The source's status: whether the initial sync is complete, and which objects have errors.
 
 use super::{FOREIGN_MESHES_RESOURCE, SourceProblem, UnlistedKinds, UnreadableKinds, by_service, manifests};
-use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason, ReportText};
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub struct SourceSyncState {
     /// The objects with errors.
     problems: Vec<SourceProblem>,
     /// The routes and TrafficPolicies that do not apply as written.
-    route_problems: Vec<InvalidObjectReport>,
+    route_problems: Vec<ReportText>,
 }
 
 /// The source's errors, as they are reported to the servers.
@@ -110,7 +110,7 @@ impl SourceStatusPublisher {
     }
 
     /// Publishes the routes and TrafficPolicies that do not apply as written.
-    pub fn route_problems(&self, problems: Vec<InvalidObjectReport>) {
+    pub fn route_problems(&self, problems: Vec<ReportText>) {
         self.sync_state.send_if_modified(|sync_state| {
             replace(&mut sync_state.route_problems, problems) != sync_state.route_problems
         });
@@ -173,28 +173,22 @@ impl SourceSyncState {
             unavailable: self.unavailable(),
             unreadable: self.unavailable.keys().copied().collect(),
             problems: self.problems.clone(),
-            routes: self.route_problems.iter().map(|p| (p.subject.clone(), p.why.clone())).collect(),
+            routes: self.route_problems.iter().cloned().map(|p| (p.subject, p.why)).collect(),
         }
     }
 
     /// All unreadable kinds and unusable objects, for the summary sent to the servers.
     #[must_use]
-    pub fn unread(&self) -> Vec<InvalidObjectReport> {
-        let kinds = self.unavailable.iter().map(|(kind, why)| ((*kind).to_owned(), why.clone()));
-        let objects = self.problems.iter().map(|problem| {
-            let SourceProblem { file, object, .. } = problem;
-            let why = format!("{} ({file}: {})", problem.field_and_reason(), problem.effect());
-            (object.clone().unwrap_or_else(|| file.clone()), why)
+    pub fn unread(&self) -> Vec<ObjectReport> {
+        let kinds = self.unavailable.iter().map(|(kind, why)| {
+            let reason = match *kind {
+                manifests::DIRECTORY => ReportReason::DirectoryUnreadable,
+                _ => ReportReason::KindUnreadable,
+            };
+            ObjectReport::new(kind, "", reason, ReportEffect::Unspecified, why.clone())
         });
-        kinds
-            .chain(objects)
-            .map(|(subject, why)| InvalidObjectReport {
-                is_superseded: false,
-                subject: truncate_text(&subject),
-                why: truncate_text(&why),
-            })
-            .chain(self.route_problems.iter().cloned())
-            .collect()
+        let objects = self.problems.iter().map(SourceProblem::report);
+        kinds.chain(objects).chain(self.route_problems.iter().cloned().map(ObjectReport::from_text)).collect()
     }
 
     fn unavailable(&self) -> Option<String> {

@@ -5,11 +5,12 @@ use prost::Message;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::outside::OutsideTraffic;
+use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
-    ClusterHealthSummary, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault,
-    TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
+    ClusterHealthSummary, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault, TrafficStats,
+    UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
@@ -49,7 +50,7 @@ pub struct SummaryExtras {
     /// Whether the paths of refused requests may leave the cluster.
     pub sharing: ConfigSharing,
     /// The source objects that the agent cannot use.
-    pub unread: Vec<InvalidObjectReport>,
+    pub unread: Vec<ObjectReport>,
     /// The findings about routes and policies, the most important first.
     pub findings: Vec<ConfigFinding>,
     /// Queried DNS names that do not exist.

@@ -3,10 +3,11 @@ use prost::Message;
 use sealane_agent_model::catalog::testing::{endpoint, pod, slice};
 use sealane_agent_model::index::IndexChange;
 use sealane_agent_source::SourceStatusPublisher;
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
 use sealane_core::diagnostics::requests::{ProxyErrorCause, ProxyErrorCount, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::summary::{
-    CallFailure, CallFailureReason, ConnectionSide, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole,
-    TrafficStats, UnknownServiceLookup, truncate_text,
+    CallFailure, CallFailureReason, ConnectionSide, MAX_SUMMARY_BYTES, ProxyRole, TrafficStats,
+    UnknownServiceLookup, truncate_text,
 };
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::Cidr;
@@ -176,11 +177,11 @@ fn summary_prioritizes_problems_and_totals_the_rest() {
     let all = (0..1_000).map(|n| (n, if n < 500 { broken(n) } else { well(n) })).collect();
     window.sync_proxies(&all, |_| false, 0);
     let unread = vec![
-        InvalidObjectReport {
+        ObjectReport::from_text(ReportText {
             is_superseded: false,
             subject: "web.yaml".to_owned(),
             why: truncate_text(&long)
-        };
+        });
         300
     ];
     let unknown =

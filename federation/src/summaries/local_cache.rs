@@ -4,10 +4,10 @@
 
 use super::merge::ReplicaSummary;
 use sealane_core::diagnostics::outside::{OutsideEdge, OutsideTraffic};
+use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::summary::{
-    CallFailure, ClusterHealthSummary, InvalidObjectReport, ProxySummary, SidecarFault, TrafficStats,
-    UnknownServiceLookup,
+    CallFailure, ClusterHealthSummary, ProxySummary, SidecarFault, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::identity::ClusterId;
 use sealane_trust::clock;
@@ -202,10 +202,7 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
     let failures = summary.failures.iter();
     let failures =
         failures.map(|f| size_of::<CallFailure>() + NAME_OVERHEAD_BYTES + f.address.len() + f.message.len());
-    let unread = summary
-        .invalid_objects
-        .iter()
-        .map(|u| size_of::<InvalidObjectReport>() + u.subject.len() + u.why.len());
+    let unread = summary.invalid_objects.iter().map(|u| size_of::<ObjectReport>() + u.text_bytes());
     let faults =
         summary.sidecar_faults.iter().map(|f| size_of::<SidecarFault>() + f.pod.len() + f.reason.len());
     let faults = faults

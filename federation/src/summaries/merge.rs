@@ -7,10 +7,11 @@
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::outside::OutsideTraffic;
+use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RECENT_WINDOW_MS, RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
-    CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
-    ProxySummary, SidecarFault, TrafficStats, UnknownServiceLookup,
+    CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
+    SidecarFault, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::{self, Cidr};
@@ -144,7 +145,7 @@ struct SummaryMerger {
     more_proxies: u32,
     failures: BTreeMap<FailureKey, CallFailure>,
     traffic: BTreeMap<TrafficKey, TrafficStats>,
-    unread: BTreeMap<String, InvalidObjectReport>,
+    unread: BTreeMap<String, ObjectReport>,
     unknown: BTreeMap<ServiceKey, UnknownServiceLookup>,
     pod_ranges: Vec<Cidr>,
 }
@@ -175,7 +176,7 @@ impl SummaryMerger {
             }
         }
         for unread in &summary.invalid_objects {
-            self.unread.entry(unread.subject.clone()).or_insert_with(|| unread.clone());
+            self.unread.entry(unread.object.clone()).or_insert_with(|| unread.clone());
         }
         for unknown in &summary.unknown_services {
             let last_ms = unknown.last_ms.saturating_add(earlier);
@@ -229,6 +230,7 @@ impl SummaryMerger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::report::ReportText;
     use sealane_core::diagnostics::summary::CONNECT_LATENCY_BUCKETS_US;
     use sealane_core::diagnostics::summary::SidecarFaultKind;
 
@@ -311,11 +313,11 @@ mod tests {
 
     #[test]
     fn replica_summaries_are_merged_without_double_counting() {
-        let unread = InvalidObjectReport {
+        let unread = ObjectReport::from_text(ReportText {
             is_superseded: false,
             subject: "a.yaml".to_owned(),
             why: "is cut off".to_owned(),
-        };
+        });
         let ranges = |range: &str| vec![range.parse::<Cidr>().unwrap()];
         let older = ClusterHealthSummary {
             version: "0.1.0".to_owned(),

@@ -8,6 +8,7 @@ pub mod foreign;
 pub mod invariants;
 pub mod observed;
 pub mod outside;
+pub mod report;
 pub mod requests;
 pub mod route_coverage;
 pub mod summary;

@@ -1,10 +1,11 @@
-//! Conversions of findings about routes and policies.
+//! Conversions of findings about routes and policies, and of reports about objects.
 
 use super::field::{optional, optional_name};
 use super::summary::text;
 use super::{InvalidMessage, Wire};
 use crate::summary::v1 as wire;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
 
 impl Wire for ConfigFinding {
     type Message = wire::ConfigFinding;
@@ -33,5 +34,19 @@ impl Wire for ConfigFinding {
             service: optional(m.service, "service")?,
             owner: optional_name(m.owner.as_deref(), "owner")?,
         })
+    }
+}
+
+impl Wire for ObjectReport {
+    type Message = wire::Unread;
+
+    fn to_wire(&self) -> wire::Unread {
+        let ReportText { subject, why, is_superseded } = self.to_text();
+        wire::Unread { subject, why, superseded: is_superseded }
+    }
+
+    fn from_wire(m: wire::Unread) -> Result<Self, InvalidMessage> {
+        let (subject, why) = (text(m.subject, "subject")?, text(m.why, "why")?);
+        Ok(ObjectReport::from_text(ReportText { subject, why, is_superseded: m.superseded }))
     }
 }

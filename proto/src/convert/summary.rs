@@ -11,9 +11,8 @@ use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
-    InvalidObjectReport, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyFault, ProxyFaultKind, ProxyRole,
-    ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort,
-    UnknownServiceLookup,
+    MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyFault, ProxyFaultKind, ProxyRole, ProxyStatsReport,
+    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
@@ -371,22 +370,6 @@ impl Wire for TrafficStats {
     }
 }
 
-impl Wire for InvalidObjectReport {
-    type Message = wire::Unread;
-
-    fn to_wire(&self) -> wire::Unread {
-        wire::Unread { superseded: self.is_superseded, subject: self.subject.clone(), why: self.why.clone() }
-    }
-
-    fn from_wire(m: wire::Unread) -> Result<Self, InvalidMessage> {
-        Ok(InvalidObjectReport {
-            is_superseded: m.superseded,
-            subject: text(m.subject, "subject")?,
-            why: text(m.why, "why")?,
-        })
-    }
-}
-
 impl Wire for SidecarFault {
     type Message = wire::SidecarFault;
 
@@ -484,6 +467,7 @@ pub(super) fn text(text: String, field: &str) -> Result<String, InvalidMessage> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::report::{ObjectReport, ReportText};
     use sealane_core::diagnostics::summary::truncate_text;
     use sealane_core::name::ServiceKey;
 
@@ -491,17 +475,21 @@ mod tests {
         ClusterHealthSummary::decode(&summary.encode()).unwrap_err().to_string()
     }
 
-    fn unread(length: usize) -> InvalidObjectReport {
-        InvalidObjectReport { is_superseded: false, subject: "web.yaml".to_owned(), why: "x".repeat(length) }
+    fn unread(length: usize) -> ObjectReport {
+        ObjectReport::from_text(ReportText {
+            is_superseded: false,
+            subject: "web.yaml".to_owned(),
+            why: "x".repeat(length),
+        })
     }
 
     #[test]
     fn oversized_summary_is_rejected_with_the_reason() {
-        let text = ClusterHealthSummary {
-            invalid_objects: vec![unread(500), unread(501)],
-            ..ClusterHealthSummary::default()
-        };
-        assert_eq!(refused(&text), "unread[1].why: has 501 bytes, more than 500");
+        let mut long =
+            ClusterHealthSummary { invalid_objects: vec![unread(500); 2], ..Default::default() }.to_wire();
+        long.unread[1].why.push('x');
+        let error = ClusterHealthSummary::from_wire(long).unwrap_err();
+        assert_eq!(error.to_string(), "unread[1].why: has 501 bytes, more than 500");
         let whole = ClusterHealthSummary {
             invalid_objects: vec![unread(500); 200],
             ..ClusterHealthSummary::default()

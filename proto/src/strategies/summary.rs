@@ -12,6 +12,7 @@ use sealane_core::diagnostics::outside::{
     EgressVerdict, OutsideCounts, OutsideDestination, OutsideEdge, OutsideHost, OutsideProtocol,
     OutsideTraffic,
 };
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
 use sealane_core::diagnostics::requests::{
     EjectedTarget, Ejection, PodRequests, ProxyErrorCause, ProxyErrorCount, ReportedDenial, RequestCounts,
     RequestEdge, RequestOutcome, RequestSummary, ResponseStatus,
@@ -19,8 +20,8 @@ use sealane_core::diagnostics::requests::{
 use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
-    InvalidObjectReport, ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind,
-    TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
+    ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats,
+    UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::diagnostics::summary::{ProxyFault, ProxyFaultKind};
 use sealane_core::net::cidr::Cidr;
@@ -122,11 +123,9 @@ fn traffic() -> impl Strategy<Value = TrafficStats> {
     )
 }
 
-fn unread() -> impl Strategy<Value = InvalidObjectReport> {
-    (any::<bool>(), text(), text()).prop_map(|(is_superseded, subject, why)| InvalidObjectReport {
-        is_superseded,
-        subject,
-        why,
+fn unread() -> impl Strategy<Value = ObjectReport> {
+    (any::<bool>(), text(), text()).prop_map(|(is_superseded, subject, why)| {
+        ObjectReport::from_text(ReportText { is_superseded, subject, why })
     })
 }
 

@@ -1,4 +1,5 @@
-//! The fixed texts by which the servers recognise the kind of an error that an agent reports.
+//! The fixed texts by which the servers recognise the kind of an error that an agent reports. Their decoder is
+//! in [`report`](super::report).
 
 /// The prefix of an agent's message about an import that is not ready for a reason local to its cluster.
 pub const IMPORT_NOT_READY_PREFIX: &str = "the import is not ready: ";

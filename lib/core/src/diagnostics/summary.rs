@@ -4,6 +4,7 @@
 mod counters;
 mod metrics;
 
+pub use super::report::ReportText as InvalidObjectReport;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
@@ -11,6 +12,7 @@ use super::dependencies::ConnectionDependency;
 use super::findings::ConfigFinding;
 use super::foreign::ForeignReport;
 use super::outside::OutsideTraffic;
+use super::report::ObjectReport;
 use super::requests::RequestSummary;
 use super::route_coverage::RouteCoverage;
 use crate::name::{ClusterName, ServiceKey};
@@ -70,7 +72,7 @@ pub struct ClusterHealthSummary {
     /// The connection stats of the last minute by service and cluster, busiest first.
     pub traffic: Vec<TrafficStats>,
     /// Manifests and objects that the agent cannot use.
-    pub invalid_objects: Vec<InvalidObjectReport>,
+    pub invalid_objects: Vec<ObjectReport>,
     /// The findings about routes and policies, the most harmful first.
     pub config_findings: Vec<ConfigFinding>,
     /// The number of findings that did not fit.
@@ -306,17 +308,6 @@ pub struct TrafficStats {
     pub received: u64,
     /// A histogram of connect latency: one count per bound in [`CONNECT_LATENCY_BUCKETS_US`], and one for everything slower.
     pub connect_latency: [u64; CONNECT_LATENCY_BUCKETS_US.len() + 1],
-}
-
-/// A manifest or object that the agent cannot use.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InvalidObjectReport {
-    /// Whether the findings of the summary replace this report, which is then only for older servers.
-    pub is_superseded: bool,
-    /// Names the manifest or object that the agent cannot use.
-    pub subject: String,
-    /// Why the agent cannot use the object, and how to fix it.
-    pub why: String,
 }
 
 /// A service that clients request but that their cluster does not import.

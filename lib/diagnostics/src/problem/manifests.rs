@@ -9,12 +9,9 @@ use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
 use super::formatting::{join_nonempty, quote_untrusted};
 use super::{AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity};
-use sealane_core::diagnostics::error_prefix::{
-    EXPORT_REFUSED_PREFIX, IMPORT_NOT_READY_PREFIX, MANIFEST_DIRECTORY_SUBJECT, MANIFEST_ERROR_PREFIX,
-    TOKEN_KEYS_PREFIX,
-};
 use sealane_core::diagnostics::findings::FindingKind;
-use sealane_core::diagnostics::summary::{CallFailureReason, InvalidObjectReport};
+use sealane_core::diagnostics::report::{ErrorLine, ObjectReport, ReportEffect, ReportReason};
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::ServiceKey;
 use sealane_core::state::Cluster;
 
@@ -23,10 +20,41 @@ const MAX_PROBLEMS_PER_CLUSTER: usize = 10;
 
 /// A configuration error that an agent reports.
 struct AgentConfigError {
-    code: Code,
+    impact: ErrorImpact,
     service: Option<ServiceKey>,
     /// The error message, which names the object and the cause.
     message: String,
+}
+
+/// What a configuration error does to traffic.
+#[derive(Clone, Copy)]
+enum ErrorImpact {
+    ExportRefused,
+    ViewOutdated,
+    CallersRefused,
+    EgressRefused,
+    /// Only an agent that is too old for findings reports its routes as errors, and it does not say what proxies do.
+    RouteNotApplied,
+    PartIgnored,
+}
+
+impl ErrorImpact {
+    fn of(report: &ObjectReport) -> Self {
+        match report.object_kind() {
+            Some("AccessPolicy") if report.effect != ReportEffect::LastValidVersion => Self::CallersRefused,
+            Some("EgressPolicy") => Self::EgressRefused,
+            _ if report.is_about_routes() => Self::RouteNotApplied,
+            _ => Self::PartIgnored,
+        }
+    }
+
+    fn code(self) -> Code {
+        match self {
+            Self::ExportRefused => Code::ExportRefused,
+            Self::ViewOutdated => Code::ViewOutdated,
+            _ => Code::ManifestInvalid,
+        }
+    }
 }
 
 pub(super) fn find<'a>(
@@ -53,7 +81,7 @@ pub(super) fn find<'a>(
 fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<Problem> {
     let (name, (summary, _)) = (&cluster.name, observation.summary.as_ref()?);
     let unread =
-        summary.invalid_objects.iter().find(|unread| unread.subject == MANIFEST_DIRECTORY_SUBJECT)?;
+        summary.invalid_objects.iter().find(|unread| unread.reason == ReportReason::DirectoryUnreadable)?;
     Some(Problem {
         code: Code::ManifestInvalid,
         severity: ProblemSeverity::Warning,
@@ -63,7 +91,7 @@ fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<P
         affects: format!("{name}: it ignores every change of its manifests until it can read them"),
         message: format!(
             "the agent of {name} cannot read its manifest directory: {}",
-            quote_untrusted(&unread.why)
+            quote_untrusted(&unread.to_text().why)
         ),
         next_step: format!(
             "make the directory readable for the agent of {name}: it then resumes automatically"
@@ -74,7 +102,10 @@ fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<P
 /// One problem for all AccessPolicies whose keys an agent cannot fetch, unless its findings name them.
 fn token_keys(cluster: &Cluster, observation: &ClusterObservation) -> Option<Problem> {
     let name = &cluster.name;
-    let first = observation.error.lines().find_map(|line| line.strip_prefix(TOKEN_KEYS_PREFIX))?;
+    let first = ErrorLine::all(&observation.error).find_map(|line| match line {
+        ErrorLine::TokenKeys(policy) => Some(policy),
+        _ => None,
+    })?;
     let mut findings = observation.summary.iter().flat_map(|(summary, _)| &summary.config_findings);
     if findings.any(|finding| finding.kind == FindingKind::KeysUnavailable) {
         return None;
@@ -95,52 +126,46 @@ fn token_keys(cluster: &Cluster, observation: &ClusterObservation) -> Option<Pro
 
 fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservation) -> Vec<AgentConfigError> {
     let summary = observation.summary.as_ref().map(|(summary, _)| summary.invalid_objects.as_slice());
-    let unread = summary.into_iter().flatten().filter(|unread| unread.subject != MANIFEST_DIRECTORY_SUBJECT);
-    let unread = unread.filter(|unread| !unread.is_superseded).map(|unread| AgentConfigError {
-        code: Code::ManifestInvalid,
-        service: service_in(context, &unread.subject),
-        message: format!("cannot use {}: {}", quote_untrusted(&unread.subject), quote_untrusted(&unread.why)),
+    let is_error = |report: &&ObjectReport| {
+        !matches!(report.reason, ReportReason::DirectoryUnreadable | ReportReason::RouteConditionsFail)
+    };
+    let reports = summary.into_iter().flatten().filter(is_error).map(|report| {
+        let text = report.to_text();
+        AgentConfigError {
+            impact: ErrorImpact::of(report),
+            service: service_in(context, &report.object),
+            message: format!("cannot use {}: {}", quote_untrusted(&text.subject), quote_untrusted(&text.why)),
+        }
     });
-    let lines = observation
-        .error
-        .lines()
-        .filter(|line| !line.starts_with(TOKEN_KEYS_PREFIX))
-        .filter_map(|line| parse_error_line(line, summary));
-    unread.chain(lines).collect()
+    reports.chain(ErrorLine::all(&observation.error).filter_map(|line| line_error(line, summary))).collect()
 }
 
-/// Parses one line of an agent's error report into a configuration error. `None` if the agent's health summary already
-/// reports the same error.
-fn parse_error_line(line: &str, summary: Option<&[InvalidObjectReport]>) -> Option<AgentConfigError> {
-    let invalid = |service: Option<ServiceKey>, message: String| {
-        summary.is_none().then_some(AgentConfigError { code: Code::ManifestInvalid, service, message })
+/// The configuration error in one line of an agent's error report. `None` if the agent's summary reports the same error.
+fn line_error(line: ErrorLine<'_>, summary: Option<&[ObjectReport]>) -> Option<AgentConfigError> {
+    let is_reported = |line: &str| summary.into_iter().flatten().any(|report| line.contains(&report.object));
+    let (impact, what, why, service) = match line {
+        ErrorLine::TokenKeys(_) | ErrorLine::Omitted => return None,
+        ErrorLine::Manifest(_) | ErrorLine::InvalidObject(..) if summary.is_some() => return None,
+        ErrorLine::Other(line) if is_reported(line) => return None,
+        ErrorLine::Manifest(why) => {
+            (ErrorImpact::PartIgnored, "cannot use all manifests".to_owned(), why, None)
+        }
+        ErrorLine::InvalidObject(service, why) => {
+            (ErrorImpact::PartIgnored, format!("cannot use an object of {service}"), why, Some(service))
+        }
+        ErrorLine::ExportRefused(service, why) => {
+            let what = format!("cannot export {service}, because the servers refuse it");
+            (ErrorImpact::ExportRefused, what, why, Some(service))
+        }
+        ErrorLine::ImportNotReady(service, why) => {
+            (ErrorImpact::ViewOutdated, format!("cannot create the import of {service}"), why, Some(service))
+        }
+        ErrorLine::Other(line) => {
+            let impact = if summary.is_some() { ErrorImpact::ViewOutdated } else { ErrorImpact::PartIgnored };
+            (impact, "reports an error".to_owned(), line, None)
+        }
     };
-    if let Some(why) = line.strip_prefix(MANIFEST_ERROR_PREFIX) {
-        return invalid(None, format!("cannot use all manifests: {}", quote_untrusted(why)));
-    }
-    let about =
-        line.split_once(": ").and_then(|(head, message)| Some((ServiceKey::parse(head).ok()?, message)));
-    let Some((service, message)) = about else {
-        let is_known = summary.is_some_and(|all| all.iter().any(|unread| line.contains(&unread.subject)));
-        let is_rest = line.starts_with("and ") && line.ends_with(" more");
-        let is_told = !line.is_empty() && !is_known && !is_rest;
-        return is_told.then(|| AgentConfigError {
-            code: if summary.is_some() { Code::ViewOutdated } else { Code::ManifestInvalid },
-            service: None,
-            message: format!("reports an error: {}", quote_untrusted(line)),
-        });
-    };
-    if let Some(why) = message.strip_prefix(EXPORT_REFUSED_PREFIX) {
-        let message =
-            format!("cannot export {service}, because the servers refuse it: {}", quote_untrusted(why));
-        return Some(AgentConfigError { code: Code::ExportRefused, service: Some(service), message });
-    }
-    if let Some(why) = message.strip_prefix(IMPORT_NOT_READY_PREFIX) {
-        let message = format!("cannot create the import of {service}: {}", quote_untrusted(why));
-        return Some(AgentConfigError { code: Code::ViewOutdated, service: Some(service), message });
-    }
-    let message = format!("cannot use an object of {service}: {}", quote_untrusted(message));
-    invalid(Some(service), message)
+    Some(AgentConfigError { impact, service, message: format!("{what}: {}", quote_untrusted(why)) })
 }
 
 /// Finds the exported service that an error text mentions.
@@ -156,7 +181,8 @@ fn problem<'a>(
     cluster: &Cluster,
     error: AgentConfigError,
 ) -> Problem {
-    let (name, AgentConfigError { code, service, message }) = (&cluster.name, error);
+    let (name, AgentConfigError { impact, service, message }) = (&cluster.name, error);
+    let code = impact.code();
     let (mut impact_text, mut without, mut since) = (String::new(), String::new(), None);
     if let Some(service) = &service {
         let impact = calls.take_of(service, |call| {
@@ -175,30 +201,29 @@ fn problem<'a>(
     // An error that affects no service may be minor, so it is only a warning.
     let is_lost = code != Code::ManifestInvalid && service.is_some();
     let affects_callers = is_lost || !impact_text.is_empty() || !without.is_empty();
-    let (rest, next_step) = match code {
-        Code::ExportRefused => (
+    let (rest, next_step) = match impact {
+        ErrorImpact::ExportRefused => (
             "other clusters cannot call the service in this cluster",
             format!("follow the message; `sealane clusters {name}` shows it in full"),
         ),
-        Code::ViewOutdated => (
+        ErrorImpact::ViewOutdated => (
             "programs of this cluster do not get updates",
             format!("follow the message; `output` in the /status of the agent of {name} shows it in full"),
         ),
-        _ if message.starts_with("cannot use AccessPolicy ") && !message.contains("last valid version") => (
+        ErrorImpact::CallersRefused => (
             "connections to the pods or the Gateway that it protects are refused, unless it is in audit mode or a valid version stays in effect. \
              If it may hold a deny, no other policy can allow them",
             "correct the policy; `sealane validate -f FILE` names the line".to_owned(),
         ),
-        _ if message.starts_with("cannot use EgressPolicy ") => (
+        ErrorImpact::EgressRefused => (
             "an invalid policy allows no outside destination. If its document is rejected, only its last valid version applies",
             "correct the policy; `sealane validate -f FILE` names the line".to_owned(),
         ),
-        // Only an agent that is too old for findings reports its routes here, and it does not say what proxies do.
-        _ if message.contains("Route ") => (
+        ErrorImpact::RouteNotApplied => (
             "the route does not apply as written",
             "correct the route in the cluster that has it; its status conditions have the details".to_owned(),
         ),
-        _ => (
+        ErrorImpact::PartIgnored => (
             "the invalid part is ignored, or the last valid version stays in effect",
             format!(
                 "correct it: the agent of {name} reloads it automatically. Its /status lists each invalid \

@@ -4,7 +4,8 @@
 use super::*;
 use proptest::prelude::*;
 use sealane_core::command::Command;
-use sealane_core::diagnostics::summary::{InvalidObjectReport, UnknownServiceLookup};
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
+use sealane_core::diagnostics::summary::UnknownServiceLookup;
 use sealane_core::net::cidr::Cidr;
 use sealane_core::testing::histories::{CLUSTERS, HistoryStep, steps};
 use sealane_core::text::one_line;
@@ -70,7 +71,9 @@ fn any_proxy() -> impl Strategy<Value = ProxySummary> {
 
 fn any_summary() -> impl Strategy<Value = ClusterHealthSummary> {
     let unread = (prop_oneof![text(), Just("a.yaml: shop/cart".to_owned())], text());
-    let unread = unread.prop_map(|(subject, why)| InvalidObjectReport { is_superseded: false, subject, why });
+    let unread = unread.prop_map(|(subject, why)| {
+        ObjectReport::from_text(ReportText { is_superseded: false, subject, why })
+    });
     let unknown = (0..SERVICES.len(), span(), span());
     let unknown = unknown.prop_map(|(service, count, last_ms)| UnknownServiceLookup {
         service: key(SERVICES[service]),

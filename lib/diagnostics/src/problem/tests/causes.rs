@@ -1,7 +1,8 @@
 //! Tests that one cause yields one problem, whatever else it breaks.
 
 use super::*;
-use sealane_core::diagnostics::summary::{InvalidObjectReport, TrafficStats};
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
+use sealane_core::diagnostics::summary::TrafficStats;
 use sealane_core::state::LaneVerdict::{Down, Up};
 use sealane_core::testing::lanes;
 
@@ -139,7 +140,11 @@ fn a_mistake_in_a_manifest_is_why_its_service_has_no_endpoint() {
     bench.world.put("west", vec![put("shop/till", http())]);
     let why = "endpoints[0].addresses: has none (shop.yaml: it is not used)".to_owned();
     let subject = "EndpointSlice shop/till".to_owned();
-    bench.summary("west").invalid_objects.push(InvalidObjectReport { is_superseded: false, subject, why });
+    bench.summary("west").invalid_objects.push(ObjectReport::from_text(ReportText {
+        is_superseded: false,
+        subject,
+        why,
+    }));
     bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 2);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ManifestInvalid, ProblemSeverity::Error));

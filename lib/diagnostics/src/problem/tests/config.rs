@@ -2,8 +2,8 @@
 
 use super::*;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
 use sealane_core::diagnostics::requests::ProxyErrorCause;
-use sealane_core::diagnostics::summary::InvalidObjectReport;
 
 fn finding(kind: FindingKind, cause: &str, name: &str) -> ConfigFinding {
     let finding = ConfigFinding::new(kind, &"HTTPRoute shop/a", "spec.rules[0]", cause, "requests get 500");
@@ -20,11 +20,11 @@ fn reports_of_the_owner_and_its_importers_are_one_problem() {
             .config_findings
             .push(ConfigFinding { owner: "west".parse().ok(), ..received });
         let (subject, why) = ("the routes of west".to_owned(), "for older servers".to_owned());
-        fixture.summary(importer).invalid_objects.push(InvalidObjectReport {
+        fixture.summary(importer).invalid_objects.push(ObjectReport::from_text(ReportText {
             is_superseded: true,
             subject,
             why,
-        });
+        }));
     }
     assert!(fixture.problems()[0].next_step.starts_with("export the backend from west to east and north"));
     fixture.summary("west").config_findings.push(finding(

@@ -2,7 +2,8 @@
 
 use super::*;
 use ProblemSeverity::{Error, Warning};
-use sealane_core::diagnostics::summary::{InvalidObjectReport, UnknownServiceLookup};
+use sealane_core::diagnostics::report::{ObjectReport, ReportText};
+use sealane_core::diagnostics::summary::UnknownServiceLookup;
 use sealane_core::model::service::{Export, InvalidExportReason};
 use sealane_core::testing::{export, interest, port, spec};
 
@@ -161,11 +162,11 @@ fn exports_with_different_ports_name_both_clusters() {
 #[test]
 fn a_bad_port_in_a_manifest_is_named_with_its_file() {
     let mut bench = DiagnosisFixture::shop();
-    bench.summary("west").invalid_objects.push(InvalidObjectReport {
+    bench.summary("west").invalid_objects.push(ObjectReport::from_text(ReportText {
         is_superseded: false,
         subject: "Service shop/cart".to_owned(),
         why: "spec.ports[1].port: must be 1 to 65535 (shop.yaml: this is left out)".to_owned(),
-    });
+    }));
     let subject = service("shop/cart", Some("west"));
     let expected = problem(
         (Code::ManifestInvalid, Warning),
@@ -184,11 +185,11 @@ fn a_bad_port_in_a_manifest_is_named_with_its_file() {
 #[test]
 fn missing_manifest_directory_reports_its_impact() {
     let mut bench = DiagnosisFixture::shop();
-    bench.summary("west").invalid_objects.push(InvalidObjectReport {
+    bench.summary("west").invalid_objects.push(ObjectReport::from_text(ReportText {
         is_superseded: false,
         subject: MANIFEST_DIRECTORY_SUBJECT.to_owned(),
         why: "/srv/west: there is no such file or directory".to_owned(),
-    });
+    }));
     let expected = problem(
         (Code::ManifestInvalid, Warning),
         cluster("west"),
@@ -525,11 +526,11 @@ fn what_may_not_be_imported_is_an_error_once_calls_fail() {
 #[test]
 fn invalid_access_policy_says_that_calls_are_refused() {
     let mut bench = DiagnosisFixture::shop();
-    bench.summary("west").invalid_objects.push(InvalidObjectReport {
+    bench.summary("west").invalid_objects.push(ObjectReport::from_text(ReportText {
         is_superseded: false,
         subject: "AccessPolicy shop/p".to_owned(),
         why: "spec.rules[0]: is empty".to_owned(),
-    });
+    }));
     assert!(
         bench.problems()[0]
             .affects

@@ -1,0 +1,183 @@
+//! The table of reasons. A row says which condition a reason sets, and which finding it gives.
+
+use crate::diagnostics::findings::FindingKind;
+
+/// The type of a policy's condition that is derived from reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConditionType {
+    /// The policy is valid.
+    Accepted,
+    /// No traffic can bypass the policy.
+    Enforced,
+    /// Everything that the policy names exists.
+    ResolvedRefs,
+    /// The agent has the keys of every token issuer.
+    KeysReady,
+    /// Every authorizer has a ready endpoint.
+    AuthorizerReady,
+    /// A broader rule admits what a rule of the policy limits.
+    Shadowed,
+}
+
+impl ConditionType {
+    /// The condition's name in an object's status.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Accepted => "Accepted",
+            Self::Enforced => "Enforced",
+            Self::ResolvedRefs => "ResolvedRefs",
+            Self::KeysReady => "KeysReady",
+            Self::AuthorizerReady => "AuthorizerReady",
+            Self::Shadowed => "Shadowed",
+        }
+    }
+
+    /// The condition of an object that has no report for it.
+    #[must_use]
+    pub const fn without_reports(self) -> ReasonCondition {
+        let (status, reason) = match self {
+            Self::Accepted | Self::Enforced | Self::ResolvedRefs => ("True", self.as_str()),
+            Self::KeysReady | Self::AuthorizerReady => ("True", "Ready"),
+            Self::Shadowed => ("False", "NoBroaderRule"),
+        };
+        ReasonCondition { kind: self, status, reason }
+    }
+}
+
+/// A condition without its message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReasonCondition {
+    /// The type.
+    pub kind: ConditionType,
+    /// `True`, `False` or `Unknown`.
+    pub status: &'static str,
+    /// The reason, as released versions spell it.
+    pub reason: &'static str,
+}
+
+macro_rules! reasons {
+    (@option) => { None };
+    (@option $value:expr) => { Some($value) };
+    (@name $name:ident) => { stringify!($name) };
+    (@name $name:ident $text:literal) => { $text };
+    ($(
+        $(#[$doc:meta])*
+        $name:ident $(, condition($kind:ident = $status:ident $(as $text:literal)?))? $(, finding($finding:ident, $lead:literal))?;
+    )*) => {
+        /// The reason of an [`ObjectReport`](super::ObjectReport).
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum ReportReason {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl ReportReason {
+            /// The condition that the reason sets.
+            #[must_use]
+            pub const fn condition(self) -> Option<ReasonCondition> {
+                match self {
+                    $(Self::$name => reasons!(@option $(ReasonCondition {
+                        kind: ConditionType::$kind,
+                        status: stringify!($status),
+                        reason: reasons!(@name $name $($text)?),
+                    })?),)*
+                }
+            }
+
+            /// The kind of the reason's finding, and the words that come before the report's message there.
+            pub(super) const fn finding(self) -> Option<(FindingKind, &'static str)> {
+                match self {
+                    $(Self::$name => reasons!(@option $((FindingKind::$finding, $lead))?),)*
+                }
+            }
+        }
+    };
+}
+
+reasons! {
+    /// The agent cannot read its manifest directory.
+    DirectoryUnreadable;
+    /// The agent cannot list or watch a kind.
+    KindUnreadable;
+    /// The object, or a part of it, is invalid. The source reports that with the file, so it gives no finding.
+    Invalid, condition(Accepted = False);
+    /// A route or a TrafficPolicy has failed conditions. The route compiler derives its findings.
+    RouteConditionsFail;
+
+    /// An AccessPolicy has neither rules nor `mtls`.
+    NoRules, condition(Enforced = False), finding(Unused, "is empty: ");
+    /// The policy selects no pod.
+    NoPods, condition(Enforced = False);
+    /// The selector matches no pod, but some pods have a similar label.
+    SelectorTypo, finding(NoEffect, "");
+    /// The selector matches none of the pods in its scope.
+    SelectorUnused, finding(Unused, "");
+    /// Sealane does not serve the Gateway in `targetRef`.
+    NoGateway, condition(Enforced = False), finding(NoEffect, "has no target: ");
+    /// The ForeignService in `targetRef` is no exit.
+    NoExit, condition(Enforced = False);
+    /// The policy is in audit mode.
+    Audit, condition(Enforced = False);
+    /// A deny rule names a Service's port instead of the pod's.
+    DenyOnServicePort, condition(Enforced = False), finding(NoEffect, "names the wrong port: ");
+    /// Selected pods have no proxy.
+    PodsWithoutProxy, condition(Enforced = False);
+    /// Selected pods in node mode have no ready worker.
+    WorkerNotReady, condition(Enforced = False);
+    /// Selected pods accept plaintext callers.
+    Unencrypted, condition(Enforced = False);
+    /// The traffic of selected pods is not redirected to their proxies.
+    NotCaptured, condition(Enforced = False);
+    /// Selected pods exclude ports from capture.
+    ExcludedPorts, condition(Enforced = False);
+    /// Selected pods in node mode have a probe on a port of the rules.
+    ProbePorts, condition(Enforced = False);
+    /// Selected pods in node mode can start before their workers.
+    StartsUncaptured, condition(Enforced = False);
+    /// The proxies of selected pods are too old for the policy.
+    OutdatedProxies, condition(Enforced = False);
+    /// Proxies ignore a valid EgressPolicy, because they are too old.
+    EgressUnsupported, finding(Outdated, "needs newer proxies in ");
+    /// Selected pods started without the capture rule that rejects UDP.
+    UdpNotRejected, condition(Enforced = False);
+    /// Selected pods ignore an EgressPolicy in audit mode, because an enforced one selects them too.
+    Overridden, condition(Enforced = False);
+
+    /// A rule names a cluster that is not a member.
+    UnknownCluster, finding(UnknownCluster, "");
+    /// A rule lists several scopes as one value.
+    ScopeWithSpace, finding(NoEffect, "");
+    /// A broader rule admits what a rule limits.
+    BroaderRule, condition(Shadowed = True), finding(Unused, "overlaps a broader rule: ");
+    /// The policies of a pod are too large to compare.
+    TooManyRules, condition(Shadowed = Unknown);
+
+    /// An enforced rule has no usable exit.
+    ExitNotFound, condition(ResolvedRefs = False), finding(MissingBackend, "");
+    /// An exit is missing, but the rule has another, or is only audited.
+    UnneededExitNotFound, condition(ResolvedRefs = False as "ExitNotFound"), finding(NoEffect, "");
+
+    /// The first fetch of a key set has not ended.
+    KeysFetching, condition(KeysReady = Unknown as "Fetching");
+    /// A key set cannot be refreshed, and has not expired yet.
+    KeysStale, condition(KeysReady = True as "Stale"), finding(KeysUnavailable, "uses old keys: ");
+    /// A key set cannot be fetched.
+    KeysFetchFailed, condition(KeysReady = False as "FetchFailed"), finding(KeysUnavailable, "cannot check tokens: ");
+    /// The agent may not connect to the address of an issuer.
+    KeysAddressNotAllowed, condition(KeysReady = False as "AddressNotAllowed"), finding(KeysUnavailable, "cannot check tokens: ");
+    /// A key set has no usable key.
+    NoUsableKey, condition(KeysReady = False), finding(KeysUnavailable, "cannot check tokens: ");
+    /// The agent fetches too many key sets.
+    TooManyKeySources, condition(KeysReady = False as "TooManySources"), finding(KeysUnavailable, "cannot check tokens: ");
+
+    /// The agent has not looked for the authorizers yet.
+    AuthorizerPending, condition(AuthorizerReady = Unknown as "Pending");
+    /// An authorizer's Service does not exist.
+    ServiceNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
+    /// An authorizer is not imported.
+    ImportNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
+    /// An authorizer lacks the named port.
+    PortNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
+    /// An authorizer has no ready endpoint.
+    NoEndpoints, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
+}
