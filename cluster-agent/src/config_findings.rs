@@ -1,8 +1,8 @@
 //! Keeps the findings about AccessPolicies and EgressPolicies up to date, and selects the findings for a summary.
 
 use sealane_agent_model::access_findings::access_findings;
-use sealane_agent_model::desired::ConditionDraft;
 use sealane_agent_model::index::PolicyKey;
+use sealane_agent_model::policy_status::PolicyStatus;
 use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_route::redact::ConfigSharing;
@@ -18,23 +18,25 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of unconfirmed findings for one name in a summary. Many objects may name the same valid cluster.
 const MAX_SUSPICIONS_PER_NAME: usize = 5;
 
-/// The conditions of all AccessPolicies, and the findings that follow from them.
+/// The statuses of all AccessPolicies, and the findings that follow from them.
 #[derive(Default)]
 pub(crate) struct AccessPolicyStates {
-    pub(crate) conditions: BTreeMap<PolicyKey, Vec<ConditionDraft>>,
+    pub(crate) statuses: BTreeMap<PolicyKey, PolicyStatus>,
     pub(crate) findings: Vec<ConfigFinding>,
 }
 
 impl AccessPolicyStates {
     pub(crate) fn of(inputs: &mut PolicyStatusInputs) -> Self {
         let config = inputs.config.borrow_and_update().clone();
-        let conditions = inputs.conditions();
+        let statuses = inputs.access_statuses();
         let Some(config) = config else { return Self::default() };
         let index = inputs.index.read().unwrap_or_else(PoisonError::into_inner);
         let is_peer = |name: &str| config.peers.keys().any(|peer| peer.as_str() == name);
-        let findings =
-            conditions.iter().flat_map(|(key, own)| access_findings(&index, key, own, is_peer)).collect();
-        AccessPolicyStates { conditions, findings }
+        let findings = statuses
+            .iter()
+            .flat_map(|(key, own)| access_findings(&index, key, &own.reports, is_peer))
+            .collect();
+        AccessPolicyStates { statuses, findings }
     }
 }
 
@@ -43,7 +45,7 @@ pub(crate) async fn watch_policies(mut inputs: PolicyStatusInputs, publish: impl
     loop {
         inputs.leadership.wait_for_term().await;
         let mut findings = AccessPolicyStates::of(&mut inputs).findings;
-        findings.extend(inputs.egress_statuses().into_values().flat_map(|status| status.findings));
+        findings.extend(inputs.egress_statuses().values().flat_map(PolicyStatus::findings));
         publish(findings);
         tokio::time::sleep(MIN_CHECK_INTERVAL).await;
         tokio::select! {

@@ -1,12 +1,12 @@
-//! The status conditions of EgressPolicies, and the findings about them. Pure.
+//! Computes the reports and the conditions of each EgressPolicy. Pure.
 //!
 //! An invalid policy has no findings, because the source reports it with its file.
 
-use crate::condition::{ConditionDraft, shorten};
 use crate::index::{ClusterIndex, IndexedEgressPolicy, PodInfo, PolicyKey};
+use crate::policy_status::PolicyStatus;
 use crate::proxy_config::{ProxyStatus, SharedProxyConfig};
 use crate::truncated_list::TruncatedList;
-use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::name::PodKey;
 use sealane_proto::hello::FEATURE_EGRESS;
 use sealane_route::access::PolicyMode;
@@ -24,13 +24,13 @@ enum EnforcementGap {
 }
 
 impl EnforcementGap {
-    fn reason(self) -> &'static str {
+    fn reason(self) -> ReportReason {
         match self {
-            Self::PodsWithoutProxy => "PodsWithoutProxy",
-            Self::NotCaptured => "NotCaptured",
-            Self::OutdatedProxies => "OutdatedProxies",
-            Self::UdpNotRejected => "UdpNotRejected",
-            Self::Overridden => "Overridden",
+            Self::PodsWithoutProxy => ReportReason::PodsWithoutProxy,
+            Self::NotCaptured => ReportReason::NotCaptured,
+            Self::OutdatedProxies => ReportReason::OutdatedProxies,
+            Self::UdpNotRejected => ReportReason::UdpNotRejected,
+            Self::Overridden => ReportReason::Overridden,
         }
     }
 
@@ -75,17 +75,6 @@ impl ProxyEgressGaps {
     }
 }
 
-/// What the agent reports about one EgressPolicy.
-#[derive(Debug)]
-pub struct EgressPolicyStatus {
-    /// The generation that the conditions describe.
-    pub generation: Option<i64>,
-    /// `Accepted`, `Enforced`, and for a policy with `via` also `ResolvedRefs`.
-    pub conditions: Vec<ConditionDraft>,
-    /// What `sealane status` reports.
-    pub findings: Vec<ConfigFinding>,
-}
-
 type PodsByGap = BTreeMap<EnforcementGap, TruncatedList>;
 
 /// The status of every EgressPolicy.
@@ -94,19 +83,15 @@ pub fn egress_statuses(
     index: &ClusterIndex,
     proxies: &ProxyEgressGaps,
     config: &SharedProxyConfig,
-) -> BTreeMap<PolicyKey, EgressPolicyStatus> {
+) -> BTreeMap<PolicyKey, PolicyStatus> {
     let mut statuses = BTreeMap::new();
     for (key, policy) in &index.egress_policies {
         let check = PolicyCheck { index, key, policy };
-        let (gaps, mut findings) = (check.gaps(proxies), check.exit_findings(config));
-        let mut conditions = vec![check.accepted(), check.enforced(gaps.as_ref())];
-        conditions
-            .extend(policy.rules.iter().any(|rule| rule.via.is_some()).then(|| resolved_refs(&findings)));
-        if policy.errors.is_empty() {
-            findings.extend(gaps.map_or_else(|| check.selector_typo(), |gaps| check.outdated_proxies(&gaps)));
-        }
-        statuses
-            .insert(key.clone(), EgressPolicyStatus { generation: policy.generation, conditions, findings });
+        let mut status = PolicyStatus::new(format!("EgressPolicy {key}"), policy.generation);
+        check.validity(&mut status);
+        check.enforcement(&mut status, check.gaps(proxies).as_ref());
+        check.exits(&mut status, config);
+        statuses.insert(key.clone(), status);
     }
     statuses
 }
@@ -151,56 +136,54 @@ impl PolicyCheck<'_> {
         })
     }
 
-    fn accepted(&self) -> ConditionDraft {
-        if self.policy.errors.is_empty() {
-            return ConditionDraft::new("Accepted", "True", "Accepted", "the policy is valid".to_owned());
+    fn validity(&self, status: &mut PolicyStatus) {
+        if !self.policy.errors.is_empty() {
+            let errors = self.policy.errors.join("; ");
+            let message = format!("until this is corrected the policy allows nothing: {errors}");
+            status.report("spec", ReportReason::Invalid, ReportEffect::PolicyInvalid, message);
         }
-        let message =
-            format!("until this is corrected the policy allows nothing: {}", self.policy.errors.join("; "));
-        ConditionDraft::new("Accepted", "False", "Invalid", shorten(message))
+        status.derive_condition(ConditionType::Accepted, "the policy is valid");
     }
 
-    fn enforced(&self, gaps: Option<&PodsByGap>) -> ConditionDraft {
-        let mut why = Vec::new();
+    fn enforcement(&self, status: &mut PolicyStatus, gaps: Option<&PodsByGap>) {
+        let is_valid = self.policy.errors.is_empty();
         if gaps.is_none() {
-            why.push(("NoPods", "it selects no pod that is there now".to_owned()));
+            let mut report = |reason, message| {
+                status.report("spec.podSelector", reason, ReportEffect::NoPodSelected, message)
+            };
+            report(ReportReason::NoPods, "it selects no pod that is there now".to_owned());
+            if let Some(typo) = self.selector_typo().filter(|_| is_valid) {
+                report(ReportReason::SelectorTypo, typo);
+            }
         }
         if self.policy.mode == PolicyMode::Audit {
-            why.push(("Audit", "spec.mode is Audit: other destinations are allowed and reported".to_owned()));
+            let message = "spec.mode is Audit: other destinations are allowed and reported".to_owned();
+            status.report("spec.mode", ReportReason::Audit, ReportEffect::OnlyAudited, message);
         }
-        why.extend(gaps.into_iter().flatten().map(|(gap, pods)| (gap.reason(), gap.describe(pods))));
-        if why.is_empty() {
-            return ConditionDraft::new(
-                "Enforced",
-                "True",
-                "Enforced",
-                "it applies to all of its pods".to_owned(),
-            );
+        for (gap, pods) in gaps.into_iter().flatten() {
+            status.report("spec", gap.reason(), ReportEffect::NotEnforced, gap.describe(pods));
+            if is_valid && *gap == EnforcementGap::OutdatedProxies {
+                status.report(
+                    "spec",
+                    ReportReason::EgressUnsupported,
+                    ReportEffect::EgressUnrestricted,
+                    pods.to_string(),
+                );
+            }
         }
-        let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
-        ConditionDraft::new("Enforced", "False", &reasons.join(","), shorten(messages.join("; ")))
+        status.derive_condition(ConditionType::Enforced, "it applies to all of its pods");
     }
 
-    fn finding(&self, kind: FindingKind, field: &str, cause: &str, effect: &str) -> ConfigFinding {
-        ConfigFinding::new(kind, &format!("EgressPolicy {}", self.key), field, cause, effect)
-    }
-
-    fn outdated_proxies(&self, gaps: &PodsByGap) -> Option<ConfigFinding> {
-        let cause = format!("needs newer proxies in {}", gaps.get(&EnforcementGap::OutdatedProxies)?);
-        Some(self.finding(FindingKind::Outdated, "spec", &cause, "these pods can connect to any destination"))
-    }
-
-    fn selector_typo(&self) -> Option<ConfigFinding> {
+    fn selector_typo(&self) -> Option<String> {
         let selector = &self.policy.selector;
         let label =
             self.index.pods_in_scope(self.key).find_map(|(_, pod)| selector.similar_label(&pod.labels))?;
-        let cause = format!("selects no pod with {selector}, but there are pods with {label}");
-        Some(self.finding(FindingKind::NoEffect, "spec.podSelector", &cause, "the policy applies to no pod"))
+        Some(format!("selects no pod with {selector}, but there are pods with {label}"))
     }
 
-    /// One finding for each exit that a named cluster does not export to this one, or that lacks a port of its rule.
-    fn exit_findings(&self, config: &SharedProxyConfig) -> Vec<ConfigFinding> {
-        let (mut findings, mut causes) = (Vec::new(), BTreeSet::new());
+    /// Reports each exit that a named cluster does not export to this one, or that lacks a port of its rule.
+    fn exits(&self, status: &mut PolicyStatus, config: &SharedProxyConfig) {
+        let mut reported = BTreeSet::new();
         for (at, rule) in self.policy.rules.iter().enumerate() {
             let Some(Via { service, clusters }) = &rule.via else { continue };
             let import = config.outbound.get(service).map(|outbound| &outbound.import);
@@ -220,32 +203,20 @@ impl PolicyCheck<'_> {
                     absent.len() == clusters.len(),
                 ),
             };
-            let (kind, effect) = match (fails, self.policy.mode) {
-                (true, PolicyMode::Enforce) => {
-                    (FindingKind::MissingBackend, "connections that need this exit fail")
-                }
+            let (reason, effect) = match (fails, self.policy.mode) {
+                (true, PolicyMode::Enforce) => (ReportReason::ExitNotFound, ReportEffect::ExitFails),
                 (true, PolicyMode::Audit) => {
-                    (FindingKind::NoEffect, "connections will fail when the policy is enforced")
+                    (ReportReason::UnneededExitNotFound, ReportEffect::ExitFailsWhenEnforced)
                 }
-                (false, _) => {
-                    (FindingKind::NoEffect, "connections can use only the other clusters of the rule")
-                }
+                (false, _) => (ReportReason::UnneededExitNotFound, ReportEffect::OtherExitsOnly),
             };
-            let cause = format!("names the exit {service}, which {problem}");
-            if causes.insert((kind, cause.clone())) {
-                findings.push(self.finding(kind, &format!("spec.rules[{at}].via"), &cause, effect));
+            let message = format!("names the exit {service}, which {problem}");
+            if reported.insert((reason, message.clone())) {
+                status.report(&format!("spec.rules[{at}].via"), reason, effect, message);
             }
         }
-        findings
-    }
-}
-
-fn resolved_refs(exit_findings: &[ConfigFinding]) -> ConditionDraft {
-    let (status, reason, message) = match exit_findings.iter().min() {
-        None => ("True", "ResolvedRefs", "every exit is imported from each of its clusters".to_owned()),
-        Some(worst) => {
-            ("False", "ExitNotFound", format!("{} {}; {}", worst.field, worst.cause, worst.effect))
+        if self.policy.rules.iter().any(|rule| rule.via.is_some()) {
+            status.derive_resolved_refs("every exit is imported from each of its clusters");
         }
-    };
-    ConditionDraft::new("ResolvedRefs", status, reason, message)
+    }
 }

@@ -18,14 +18,15 @@
 //! - `mesh`: which pods are meshed (ADR 27); the answers to their lookups of local addresses.
 //! - `routing`: the routes and the TrafficPolicy of each caller, the federation-wide ones among them, and their conditions
 //!   and findings.
-//! - `access_findings`: the findings about AccessPolicies, from their rules and conditions.
-//! - `egress_status`: the conditions and findings of EgressPolicies, which `index::policy::egress` parses and selects.
-//! - `token_keys`, `authorizer_status`: the conditions `KeysReady` and `AuthorizerReady`.
+//! - `policy_status`: the reports about one policy, from which its conditions and findings are derived.
+//! - `access_status`, `egress_status`: the status of each AccessPolicy and EgressPolicy.
+//! - `access_findings`: which findings of an AccessPolicy are shown, and for which services.
+//! - `token_keys`: the state of the fetched key sets, and the condition `KeysReady`.
 //! - `lanes`, `gateway_state`: reachability of other clusters; health of this cluster's gateways.
 //! - `ip_allocator`, `gateway_ports`: allocate virtual IP addresses and gateway ports to imports.
 
 pub mod access_findings;
-pub mod authorizer_status;
+pub mod access_status;
 pub mod catalog;
 mod condition;
 mod config_inputs;
@@ -46,6 +47,7 @@ pub mod lanes;
 pub mod mesh;
 mod multimap;
 pub mod observed_calls;
+pub mod policy_status;
 pub mod proxy_config;
 pub mod routing;
 pub mod sent_routes;

@@ -3,7 +3,7 @@
 mod condition;
 mod error;
 
-pub use condition::{key_errors, keys_ready};
+pub use condition::{check_keys, key_errors};
 pub use error::{IssuerDocument, KeyFetchError, RequestError};
 
 use serde::{Deserialize, Serialize};

@@ -86,7 +86,7 @@ impl ListSources {
             let states = AccessPolicyStates::of(&mut self.access.clone());
             let of_egress = self.access.egress_statuses();
             let index = self.access.index.read().unwrap_or_else(PoisonError::into_inner);
-            for (key, conditions) in states.conditions {
+            for (key, status) in states.statuses {
                 let services = index.services_selected_by(&key);
                 // A selector with a typo selects no service, but its finding names the one that was meant.
                 let name = format!("AccessPolicy {key}");
@@ -99,13 +99,14 @@ impl ListSources {
                     .policies
                     .get(&key)
                     .filter(|_| is_selected(filter, &key.namespace, services.iter().chain(meant)));
-                objects
-                    .extend(policy.map(|policy| access_policy(cluster, &key, policy, &services, conditions)));
+                objects.extend(
+                    policy.map(|policy| access_policy(cluster, &key, policy, &services, status.conditions)),
+                );
             }
             findings.extend(states.findings);
             for (key, status) in of_egress {
+                findings.extend(status.findings());
                 objects.extend(egress::listed_policy(cluster, &index, &key, status.conditions, filter));
-                findings.extend(status.findings);
             }
         }
         Some(self.answer(objects, findings))

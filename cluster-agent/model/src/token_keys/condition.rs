@@ -1,30 +1,29 @@
 //! The condition `KeysReady` of an AccessPolicy with token rules.
 
 use super::{KeySetStatus, KeySetStatuses};
-use crate::condition::{ConditionDraft, shorten};
 use crate::index::IndexedPolicy;
 use crate::index::policy::KeySource;
+use crate::policy_status::PolicyStatus;
 use crate::timestamp::rfc3339;
+use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::time::Millis;
 
-/// The condition of a policy; `None` if it has no token rule.
-#[must_use]
-pub fn keys_ready(policy: &IndexedPolicy, statuses: &KeySetStatuses) -> Option<ConditionDraft> {
+/// Adds the condition, if the policy has a token rule.
+pub fn check_keys(status: &mut PolicyStatus, policy: &IndexedPolicy, statuses: &KeySetStatuses) {
     if policy.key_sources.is_empty() {
-        return None;
+        return;
     }
-    let without_keys = || fetched_sets(policy, statuses).filter(|(_, status)| status.usable_keys().is_none());
+    let without_keys = || fetched_sets(policy, statuses).filter(|(_, set)| set.usable_keys().is_none());
     let errors = key_errors(policy, statuses).join("; ");
-    let (status, reason, message) = if let Some(error) = without_keys().find_map(|(_, status)| status.error) {
-        ("False", error.reason(), errors)
+    if let Some(error) = without_keys().find_map(|(_, set)| set.error) {
+        status.report("spec.rules", error.reason(), ReportEffect::TokensRefused, errors);
     } else if let Some((url, _)) = without_keys().next() {
-        ("Unknown", "Fetching", format!("the agent is fetching the keys of {url}"))
-    } else if errors.is_empty() {
-        ("True", "Ready", "the agent has the keys of every issuer".to_owned())
-    } else {
-        ("True", "Stale", errors)
-    };
-    Some(ConditionDraft::new("KeysReady", status, reason, shorten(message)))
+        let message = format!("the agent is fetching the keys of {url}");
+        status.report("spec.rules", ReportReason::KeysFetching, ReportEffect::TokensRefused, message);
+    } else if !errors.is_empty() {
+        status.report("spec.rules", ReportReason::KeysStale, ReportEffect::TokensRefusedAfterExpiry, errors);
+    }
+    status.derive_condition(ConditionType::KeysReady, "the agent has the keys of every issuer");
 }
 
 /// One message for each key set of a policy whose fetches fail.

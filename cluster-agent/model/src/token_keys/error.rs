@@ -3,6 +3,7 @@
 //! Invariant: no error holds a string. Tenants choose the URLs and read the errors, so no text from a server may reach them.
 
 use super::{MAX_SOURCES, MAX_SOURCES_PER_NAMESPACE, MAX_USABLE_KEY_BYTES};
+use sealane_core::diagnostics::report::ReportReason;
 use sealane_jwt::{KeySetError, MAX_KEY_SET_BYTES};
 use std::net::IpAddr;
 use std::{fmt, io};
@@ -86,12 +87,14 @@ pub enum RequestError {
 impl KeyFetchError {
     /// The reason of the condition `KeysReady`.
     #[must_use]
-    pub fn reason(self) -> &'static str {
+    pub fn reason(self) -> ReportReason {
         match self {
-            KeyFetchError::Request(_, RequestError::AddressNotAllowed(_)) => "AddressNotAllowed",
-            KeyFetchError::KeySet(KeySetError::NoUsableKey) => "NoUsableKey",
-            KeyFetchError::TooManySources => "TooManySources",
-            _ => "FetchFailed",
+            KeyFetchError::Request(_, RequestError::AddressNotAllowed(_)) => {
+                ReportReason::KeysAddressNotAllowed
+            }
+            KeyFetchError::KeySet(KeySetError::NoUsableKey) => ReportReason::NoUsableKey,
+            KeyFetchError::TooManySources => ReportReason::TooManyKeySources,
+            _ => ReportReason::KeysFetchFailed,
         }
     }
 }

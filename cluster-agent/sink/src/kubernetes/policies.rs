@@ -1,24 +1,22 @@
 //! The conditions of AccessPolicies and EgressPolicies for the status writer, and [`events`] about denied callers.
 //!
-//! The desired conditions are computed by pure code ([`conditions`]). A policy is read only if they differ from the last
+//! The desired conditions are computed by the model. A policy is read only if they differ from the last
 //! written ones.
 
-mod conditions;
 pub mod events;
 
 use super::status_writer::{StatusPatch, StatusSnapshot, StatusSource, StatusUpdate, run_status_writer};
-use conditions::DesiredPolicyStatus;
 use kube::Client;
 use kube::api::{ApiResource, GroupVersionKind};
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_k8s::leader_election::Leadership;
-use sealane_agent_model::authorizer_status::authorizer_ready;
+use sealane_agent_model::access_status::{ProxyAccessReports, access_statuses};
 use sealane_agent_model::catalog::LocalCatalog;
-use sealane_agent_model::desired::ConditionDraft;
-use sealane_agent_model::egress_status::{EgressPolicyStatus, ProxyEgressGaps, egress_statuses};
+use sealane_agent_model::egress_status::{ProxyEgressGaps, egress_statuses};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
-use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus, SharedProxyConfig};
-use sealane_agent_model::token_keys::{KeySetStatuses, keys_ready};
+use sealane_agent_model::policy_status::PolicyStatus;
+use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
+use sealane_agent_model::token_keys::KeySetStatuses;
 use sealane_runtime::watch_ext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -55,51 +53,33 @@ pub struct PolicyStatusInputs {
 }
 
 impl PolicyStatusInputs {
-    /// The current conditions of each AccessPolicy. They need no API server, so a manifest cluster has them too.
-    pub fn conditions(&mut self) -> BTreeMap<PolicyKey, Vec<ConditionDraft>> {
-        self.wanted().into_iter().map(|(key, status)| (key, status.drafts)).collect()
+    /// The current status of each AccessPolicy. It needs no API server, so a manifest cluster has it too.
+    pub fn access_statuses(&mut self) -> BTreeMap<PolicyKey, PolicyStatus> {
+        self.catalog.mark_unchanged();
+        self.pod_changes.mark_unchanged();
+        let (config, key_sets) = (self.config.borrow().clone(), self.key_sets.borrow_and_update().clone());
+        let proxies = ProxyAccessReports::of(
+            self.proxies.borrow_and_update().values().chain(self.others.borrow_and_update().iter()),
+        );
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        access_statuses(&index, &proxies, &key_sets, config.as_deref())
     }
 
     /// The current status of each EgressPolicy; empty while the agent starts.
     #[must_use]
-    pub fn egress_statuses(&self) -> BTreeMap<PolicyKey, EgressPolicyStatus> {
+    pub fn egress_statuses(&self) -> BTreeMap<PolicyKey, PolicyStatus> {
         let Some(config) = self.config.borrow().clone() else { return BTreeMap::new() };
         let gaps = ProxyEgressGaps::of(self.proxies.borrow().values().chain(self.others.borrow().iter()));
         egress_statuses(&self.index.read().unwrap_or_else(PoisonError::into_inner), &gaps, &config)
     }
 
-    fn wanted_of_all_kinds(&mut self) -> BTreeMap<(PolicyKind, PolicyKey), DesiredPolicyStatus> {
+    fn wanted_of_all_kinds(&mut self) -> BTreeMap<(PolicyKind, PolicyKey), PolicyStatus> {
         self.config.mark_unchanged();
-        let access = self.wanted().into_iter().map(|(key, status)| ((PolicyKind::Access, key), status));
-        let egress = self.egress_statuses().into_iter().map(|(key, it)| {
-            (
-                (PolicyKind::Egress, key),
-                DesiredPolicyStatus { generation: it.generation, drafts: it.conditions },
-            )
-        });
+        let access =
+            self.access_statuses().into_iter().map(|(key, status)| ((PolicyKind::Access, key), status));
+        let egress =
+            self.egress_statuses().into_iter().map(|(key, status)| ((PolicyKind::Egress, key), status));
         access.chain(egress).collect()
-    }
-
-    fn wanted(&mut self) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
-        self.catalog.mark_unchanged();
-        self.pod_changes.mark_unchanged();
-        let config = self.config.borrow().clone();
-        let (callers, uncaptured, outdated) = {
-            let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
-            let all = || proxies.values().chain(others.iter());
-            (conditions::callers(all()), conditions::uncaptured(all()), OutdatedProxies::of(all()))
-        };
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let mut wanted = conditions::desired_statuses(&index, &callers, &uncaptured, &outdated);
-        let key_sets = self.key_sets.borrow_and_update().clone();
-        for (key, status) in &mut wanted {
-            status.drafts.extend(index.policies.get(key).and_then(|policy| keys_ready(policy, &key_sets)));
-            let access = index.policies.get(key).and_then(|policy| policy.access.as_deref());
-            status
-                .drafts
-                .extend(access.and_then(|access| authorizer_ready(access, &index, config.as_deref())));
-        }
-        wanted
     }
 }
 
@@ -162,7 +142,7 @@ impl StatusSource for PolicyStatusSource {
 }
 
 #[derive(Default)]
-struct PolicySnapshot(BTreeMap<(PolicyKind, PolicyKey), DesiredPolicyStatus>);
+struct PolicySnapshot(BTreeMap<(PolicyKind, PolicyKey), PolicyStatus>);
 
 impl StatusSnapshot for PolicySnapshot {
     type Key = (PolicyKind, PolicyKey);
@@ -177,7 +157,10 @@ impl StatusSnapshot for PolicySnapshot {
             kind: kind.name(),
             api_version: "sealane.dev/v1alpha1",
             object: ObjectName { namespace: policy.namespace.to_string(), name: policy.name.clone() },
-            update: StatusUpdate::ApplyConditions { generation: status.generation, drafts: &status.drafts },
+            update: StatusUpdate::ApplyConditions {
+                generation: status.generation,
+                drafts: &status.conditions,
+            },
         })
     }
 }
@@ -185,9 +168,9 @@ impl StatusSnapshot for PolicySnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use conditions::tests::{pod, policy};
     use http::{Method, Request, Response};
     use kube::client::Body;
+    use sealane_agent_model::access_status::testing::{pod, policy};
     use sealane_agent_model::index::policy::KeySource;
     use serde_json::{Value, json};
     use std::convert::Infallible;
@@ -208,8 +191,8 @@ mod tests {
         };
         let index = inputs.index.clone();
         let mut status = || {
-            let (_, wanted) = inputs.wanted().pop_first().unwrap();
-            wanted.drafts.iter().find(|draft| draft.kind == "KeysReady").map(|draft| draft.status)
+            let (_, wanted) = inputs.access_statuses().pop_first().unwrap();
+            wanted.conditions.iter().find(|draft| draft.kind == "KeysReady").map(|draft| draft.status)
         };
         index.write().unwrap().apply(policy(json!({"rules": [{"namespaces": ["web"]}]})));
         assert_eq!(status(), None);

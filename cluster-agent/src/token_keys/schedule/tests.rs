@@ -1,6 +1,7 @@
 use super::*;
 use crate::token_keys::testing::{policy, statuses, uri};
-use sealane_agent_model::token_keys::{IssuerDocument, RequestError, keys_ready};
+use sealane_agent_model::policy_status::PolicyStatus;
+use sealane_agent_model::token_keys::{IssuerDocument, RequestError, check_keys};
 use std::ops::Range;
 
 const OUTAGE: KeyFetchError = KeyFetchError::Request(IssuerDocument::KeySet, RequestError::Status(503));
@@ -36,7 +37,9 @@ impl Simulation {
     }
 
     fn condition(&self) -> String {
-        let condition = keys_ready(&self.policy, self.schedule.statuses()).unwrap();
+        let mut status = PolicyStatus::default();
+        check_keys(&mut status, &self.policy, self.schedule.statuses());
+        let condition = &status.conditions[0];
         format!("{} {}", condition.status, condition.reason)
     }
 }

@@ -2,18 +2,20 @@
 
 use super::tests::{index, put, reduce, selecting};
 use crate::access_findings::access_findings;
-use crate::condition::ConditionDraft;
 use crate::index::{ClusterIndex, IndexChange, IndexedObject, service};
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_route::describe::describe_access;
 use serde_json::json;
 
-fn findings(index: &mut ClusterIndex, app: &str, condition: ConditionDraft) -> Vec<String> {
+fn findings(index: &mut ClusterIndex, app: &str, reason: ReportReason) -> Vec<String> {
+    let report =
+        ObjectReport::new("AccessPolicy shop/p", "spec", reason, ReportEffect::Unspecified, String::new());
     index.apply(put(
         "shop/p",
         json!({"podSelector": selecting(app), "rules": [{"clusters": ["east", "wset"]}]}),
     ));
     let found =
-        access_findings(index, index.policies.keys().next().unwrap(), &[condition], |name| name == "east");
+        access_findings(index, index.policies.keys().next().unwrap(), &[report], |name| name == "east");
     found
         .iter()
         .map(|f| format!("{} {}", f.kind.as_str(), f.service.as_ref().map_or("-", |s| s.name.as_str())))
@@ -22,20 +24,19 @@ fn findings(index: &mut ClusterIndex, app: &str, condition: ConditionDraft) -> V
 
 #[test]
 fn selector_with_a_typo_is_found_but_not_a_service_that_is_scaled_to_zero() {
-    let (mut index, no_pods) =
-        (index(), || ConditionDraft::new("Enforced", "False", "NoPods", String::new()));
-    assert_eq!(findings(&mut index, "carts", no_pods()), ["no-effect cart"]);
-    assert_eq!(findings(&mut index, "cart2", no_pods()), ["unused -"]);
+    let mut index = index();
+    assert_eq!(findings(&mut index, "carts", ReportReason::NoPods), ["no-effect cart"]);
+    assert_eq!(findings(&mut index, "cart2", ReportReason::NoPods), ["unused -"]);
     let object =
         json!({"metadata": {"name": "carts", "namespace": "shop"}, "spec": {"ports": [{"port": 80}]}});
     let (key, service) = service::reduce(serde_json::from_value(object).unwrap(), &mut vec![]).unwrap();
     index.apply(IndexChange::Put(IndexedObject::Service(key, service)));
-    assert_eq!(findings(&mut index, "carts", no_pods()), [""; 0]);
+    assert_eq!(findings(&mut index, "carts", ReportReason::NoPods), [""; 0]);
 }
 
 #[test]
 fn findings_name_the_service_of_the_selected_pods() {
-    let no_keys = ConditionDraft::new("KeysReady", "False", "Unreachable", String::new());
+    let no_keys = ReportReason::KeysFetchFailed;
     assert_eq!(findings(&mut index(), "web", no_keys), ["unknown-cluster web", "keys-unavailable web"]);
 }
 

@@ -4,13 +4,13 @@
 //! reported by one replica.
 
 use super::PolicyKind;
-use super::conditions::{self, DeniedCallers};
 use crate::kubernetes::api::{SinkRequestError, with_write_timeout};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::api::{Api, ApiResource};
 use sealane_agent_k8s;
 use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_model::access_status::{DeniedCallers, callers_refused, denied_callers};
 use sealane_agent_model::desired::ConditionDraft;
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::ProxyStatus;
@@ -77,7 +77,7 @@ pub async fn run_policy_event_recorder(
 
 impl PolicyEventRecorder {
     fn due(&mut self, last_events: &mut LastPolicyEvents, now: Instant) -> Vec<(PolicyKey, ConditionDraft)> {
-        let callers = conditions::callers(self.proxies.borrow_and_update().values());
+        let callers = denied_callers(self.proxies.borrow_and_update().values());
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         due(&index, &callers, last_events, now)
     }
@@ -128,7 +128,7 @@ fn due(
             .is_none_or(|(at, before)| *before != draft.message && now - *at >= MIN_EVENT_INTERVAL)
     };
     let denying = index.policies.keys().filter_map(|key| {
-        let draft = conditions::refused(callers.get(&key.to_string())?);
+        let draft = callers_refused(callers.get(&key.to_string())?);
         is_due(key, &draft).then(|| (key.clone(), draft))
     });
     denying.collect()

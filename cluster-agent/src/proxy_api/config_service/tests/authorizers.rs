@@ -2,8 +2,9 @@
 
 use super::local_calls::{apply, meshed_pod};
 use super::*;
-use sealane_agent_model::authorizer_status::authorizer_ready;
+use sealane_agent_model::access_status::check_authorizers;
 use sealane_agent_model::index::{FieldErrors, SERVICE_LABEL, SliceInfo, service};
+use sealane_agent_model::policy_status::PolicyStatus;
 use sealane_agent_model::proxy_config::testing::{direct, import};
 use sealane_core::model::service::Tier;
 use sealane_core::time::Millis;
@@ -109,8 +110,11 @@ async fn condition_says_what_an_authorizer_lacks() {
     let mut agent = ConfigServiceFixture::start().await;
     let reasons = |agent: &ConfigServiceFixture| {
         let (index, config) = (agent.index.read().unwrap(), agent.common.borrow().clone());
-        [asking(false, 80), asking(false, 81), asking(true, 80)]
-            .map(|policy| authorizer_ready(&policy, &index, config.as_deref()).unwrap().reason)
+        [asking(false, 80), asking(false, 81), asking(true, 80)].map(|policy| {
+            let mut status = PolicyStatus::default();
+            check_authorizers(&mut status, &policy, &index, config.as_deref());
+            status.conditions.remove(0).reason
+        })
     };
     assert_eq!(reasons(&agent), ["ServiceNotFound", "ServiceNotFound", "ImportNotFound"]);
     apply(&agent, headless_service());

@@ -1,8 +1,10 @@
 //! The conditions of policies with deny, token and authorizer rules.
 
+use super::tests::first_status;
 use super::*;
-use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT};
-use sealane_agent_model::proxy_config::RuleVersion;
+use crate::condition::ConditionDraft;
+use crate::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT, OPEN_PORTS, PodInfo};
+use crate::proxy_config::RuleVersion;
 use sealane_core::node_mode::{REASON_CAPTURED, REASON_INBOUND_CAPTURED, WAIT_CONTAINER, WORKER_CONDITION};
 use serde_json::{Value, json};
 
@@ -18,9 +20,9 @@ fn condition(kind: &str, rules: &Value, mut pod: Value, outdated: &OutdatedProxi
     (pod["metadata"]["namespace"], pod["metadata"]["name"]) = (json!("shop"), json!("a"));
     let (key, pod) = PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut Vec::new()).unwrap().unwrap();
     index.pods.insert(key, pod);
-    let (_, status) =
-        desired_statuses(&index, &BTreeMap::new(), &BTreeSet::new(), outdated).pop_first().unwrap();
-    status.drafts.into_iter().find(|draft| draft.kind == kind).unwrap()
+    let status =
+        first_status(&index, &ProxyAccessReports { outdated: outdated.clone(), ..Default::default() });
+    status.conditions.into_iter().find(|draft| draft.kind == kind).unwrap()
 }
 
 fn sidecar(annotation: &str, value: &str) -> Value {

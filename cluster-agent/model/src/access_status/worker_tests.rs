@@ -1,7 +1,7 @@
 //! The condition `Enforced` for pods in node mode whose worker fails.
 
 use super::*;
-use sealane_agent_model::index::NodeProxyInstallation;
+use crate::index::{NodeProxyInstallation, PodInfo};
 use sealane_core::labels::MESH_LABEL;
 use sealane_core::node_mode::{
     NODE_PROXY, REASON_CAPTURED, REASON_INBOUND_CAPTURED, REASON_WORKER_FAILED, WAIT_CONTAINER,
@@ -18,7 +18,7 @@ fn failing_worker_is_named_where_callers_bypass_it() {
     ] {
         let mut index = ClusterIndex::default();
         index.node_proxy = NodeProxyInstallation::Present;
-        index.apply(tests::policy(json!({"mtls": "Strict"})));
+        index.apply(testing::policy(json!({"mtls": "Strict"})));
         let condition =
             json!({"type": WORKER_CONDITION, "status": status, "reason": reason, "message": "crashed"});
         let supervisor =
@@ -33,9 +33,7 @@ fn failing_worker_is_named_where_callers_bypass_it() {
                 PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut Vec::new()).unwrap().unwrap();
             index.pods.insert(key, pod);
         }
-        let mut all =
-            desired_statuses(&index, &BTreeMap::new(), &BTreeSet::new(), &OutdatedProxies::default());
-        let enforced = all.pop_first().unwrap().1.drafts.remove(1);
+        let enforced = tests::first_status(&index, &ProxyAccessReports::default()).conditions.remove(1);
         assert_eq!(enforced.reason, expected, "{enforced:?}");
         assert_eq!(
             enforced.message.ends_with("shop/cart, the pod's worker fails: crashed"),

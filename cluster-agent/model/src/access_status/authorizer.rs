@@ -1,12 +1,11 @@
 //! Computes the condition `AuthorizerReady` of an AccessPolicy. Pure.
 
-use crate::desired::{ConditionDraft, shorten};
 use crate::index::ClusterIndex;
+use crate::policy_status::PolicyStatus;
 use crate::proxy_config::SharedProxyConfig;
+use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::model::service::{Port, Protocol};
 use sealane_route::access::{AccessPolicy, Authorizer};
-
-pub(crate) const AUTHORIZER_READY: &str = "AuthorizerReady";
 
 /// Why an authorizer cannot be asked.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
@@ -22,50 +21,42 @@ enum AuthorizerProblem {
 }
 
 impl AuthorizerProblem {
-    fn reason(self) -> &'static str {
+    fn reason(self) -> ReportReason {
         match self {
-            Self::ServiceNotFound => "ServiceNotFound",
-            Self::ImportNotFound => "ImportNotFound",
-            Self::PortNotFound(_) => "PortNotFound",
-            Self::NoEndpoints => "NoEndpoints",
+            Self::ServiceNotFound => ReportReason::ServiceNotFound,
+            Self::ImportNotFound => ReportReason::ImportNotFound,
+            Self::PortNotFound(_) => ReportReason::PortNotFound,
+            Self::NoEndpoints => ReportReason::NoEndpoints,
         }
     }
 }
 
-/// The condition, which names the first rule with a problem; `None` if the policy has no authorizer. `config` is `None` while the
+/// Adds the condition, which names the first rule with a problem, if the policy has an authorizer. `config` is `None` while the
 /// agent starts.
-#[must_use]
-pub fn authorizer_ready(
+pub fn check_authorizers(
+    status: &mut PolicyStatus,
     policy: &AccessPolicy,
     index: &ClusterIndex,
     config: Option<&SharedProxyConfig>,
-) -> Option<ConditionDraft> {
+) {
     let authorizers =
         || policy.rules.iter().enumerate().filter_map(|(at, rule)| Some((at, rule.authorizer.as_ref()?)));
-    authorizers().next()?;
-    let Some(config) = config else {
-        return Some(ConditionDraft::new(
-            AUTHORIZER_READY,
-            "Unknown",
-            "Pending",
-            "the agent is starting".to_owned(),
-        ));
-    };
-    for (at, authorizer) in authorizers() {
-        if let Err(problem) = check(authorizer, index, config) {
-            let message = format!(
-                "spec.rules[{at}].http.authorizer: {} {problem}, so every check fails",
-                authorizer.service
-            );
-            return Some(ConditionDraft::new(AUTHORIZER_READY, "False", problem.reason(), shorten(message)));
-        }
+    if authorizers().next().is_none() {
+        return;
     }
-    Some(ConditionDraft::new(
-        AUTHORIZER_READY,
-        "True",
-        "Ready",
-        "every authorizer has a ready endpoint".to_owned(),
-    ))
+    let fault = match config {
+        None => Some((ReportReason::AuthorizerPending, "the agent is starting".to_owned())),
+        Some(config) => authorizers().find_map(|(at, authorizer)| {
+            let (service, problem) = (&authorizer.service, check(authorizer, index, config).err()?);
+            let message =
+                format!("spec.rules[{at}].http.authorizer: {service} {problem}, so every check fails");
+            Some((problem.reason(), message))
+        }),
+    };
+    if let Some((reason, message)) = fault {
+        status.report("spec.rules", reason, ReportEffect::AuthorizerRequestsRefused, message);
+    }
+    status.derive_condition(ConditionType::AuthorizerReady, "every authorizer has a ready endpoint");
 }
 
 fn check(

@@ -1,49 +1,23 @@
+use super::callers::CALLERS_REFUSED_CONDITION;
+use super::testing::{pod, policy};
 use super::*;
-use sealane_agent_model::index::{IndexChange, IndexedObject, PodInfo};
-use sealane_agent_model::proxy_config::RuleVersion;
-use sealane_core::name::{PodKey, ServiceAccount};
-use sealane_core::time::Millis;
-use serde_json::{Value, json};
+use crate::condition::ConditionDraft;
+use crate::index::{IndexChange, IndexedObject, SidecarBypass};
+use crate::proxy_config::{DenialDetail, RuleVersion};
+use serde_json::json;
 
-pub(crate) fn pod(name: &str, inbound_port: Option<u16>) -> IndexChange {
-    let pod = PodInfo {
-        uid: None,
-        ips: vec![],
-        ready: true,
-        node: None,
-        labels: Default::default(),
-        started: Millis(0),
-        settings: sealane_agent_model::index::PodSettings {
-            account: Some(ServiceAccount::parse("default").unwrap()),
-            inbound_port,
-            ..Default::default()
-        }
-        .into(),
-    };
-    IndexChange::Put(IndexedObject::Pod(
-        PodKey { namespace: "shop".parse().unwrap(), name: name.into() },
-        pod,
-    ))
-}
-
-pub(crate) fn policy(spec: Value) -> IndexChange {
-    let metadata = json!({ "namespace": "shop", "name": "all", "generation": 2 });
-    let object = serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
-    let (key, policy) = IndexedPolicy::reduce(object, &mut Vec::new()).unwrap();
-    IndexChange::Put(IndexedObject::Policy(key, policy))
+/// The status of the first policy.
+pub(super) fn first_status(index: &ClusterIndex, proxies: &ProxyAccessReports) -> PolicyStatus {
+    access_statuses(index, proxies, &KeySetStatuses::new(), None).pop_first().unwrap().1
 }
 
 /// The status and the reason of each condition of the policy `shop/all`.
-fn conditions_of(
-    changes: Vec<IndexChange>,
-    callers: &BTreeMap<String, DeniedCallers>,
-) -> [(&'static str, String); 3] {
+fn conditions_of(changes: Vec<IndexChange>) -> [(&'static str, String); 3] {
     let mut index = ClusterIndex::default();
     changes.into_iter().for_each(|change| drop(index.apply(change)));
-    let (key, wanted) =
-        desired_statuses(&index, callers, &BTreeSet::new(), &OutdatedProxies::default()).pop_first().unwrap();
-    assert_eq!((key.to_string().as_str(), wanted.generation), ("shop/all", Some(2)));
-    let drafts: [ConditionDraft; 3] = wanted.drafts.try_into().unwrap();
+    let wanted = first_status(&index, &ProxyAccessReports::default());
+    assert_eq!(wanted.generation, Some(2));
+    let drafts: [ConditionDraft; 3] = wanted.conditions.try_into().unwrap();
     assert_eq!(drafts.each_ref().map(|draft| draft.kind), ["Accepted", "Enforced", "CallersRefused"]);
     drafts.map(|draft| (draft.status, draft.reason))
 }
@@ -65,7 +39,7 @@ fn policy_reports_whether_it_can_be_bypassed() {
         ),
     ];
     for (changes, status, reason) in table {
-        let [accepted, enforced, refused] = conditions_of(changes, &BTreeMap::new());
+        let [accepted, enforced, refused] = conditions_of(changes);
         assert_eq!(accepted, ("True", "Accepted".to_owned()));
         assert_eq!(enforced, (status, reason.to_owned()));
         assert_eq!(refused, ("False", "NoCallers".to_owned()));
@@ -80,17 +54,14 @@ fn policy_lists_some_pods_that_can_be_bypassed() {
         index.apply(pod(&format!("bare-{n}"), None));
     }
     index.apply(pod("open", Some(15008)));
-    let (_, wanted) =
-        desired_statuses(&index, &BTreeMap::new(), &BTreeSet::new(), &OutdatedProxies::default())
-            .pop_first()
-            .unwrap();
+    let wanted = first_status(&index, &ProxyAccessReports::default());
     let message = "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies and \
          gateways: shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Mesh \
          them, or block callers with a NetworkPolicy; plaintext callers bypass the proxies of these \
          pods: shop/open. Set spec.mtls to Strict";
     let expected =
         ConditionDraft::new("Enforced", "False", "PodsWithoutProxy,Unencrypted", message.to_owned());
-    assert_eq!(wanted.drafts[1], expected);
+    assert_eq!(wanted.conditions[1], expected);
 }
 
 #[test]
@@ -101,11 +72,8 @@ fn policy_is_not_enforced_while_sidecar_reports_bypass() {
     }
     let enforced = |uncaptured: &[&str]| {
         let uncaptured = uncaptured.iter().map(|pod| (*pod).to_owned()).collect();
-        let (_, wanted) =
-            desired_statuses(&index, &BTreeMap::new(), &uncaptured, &OutdatedProxies::default())
-                .pop_first()
-                .unwrap();
-        (wanted.drafts[1].status, wanted.drafts[1].reason.clone())
+        let wanted = first_status(&index, &ProxyAccessReports { uncaptured, ..Default::default() });
+        (wanted.conditions[1].status, wanted.conditions[1].reason.clone())
     };
     assert_eq!(enforced(&[]), ("True", "Enforced".to_owned()));
     assert_eq!(enforced(&["shop/b"]), ("False", "NotCaptured".to_owned()));
@@ -124,15 +92,14 @@ fn policy_is_not_enforced_if_pod_annotation_allows_bypass() {
         };
         part.bypass = bypass;
         let pod = IndexChange::Put(IndexedObject::Pod(key, part));
-        let [_, enforced, _] =
-            conditions_of(vec![policy(json!({ "mtls": "Strict" })), pod], &BTreeMap::new());
+        let [_, enforced, _] = conditions_of(vec![policy(json!({ "mtls": "Strict" })), pod]);
         assert_eq!(enforced, (status, reason.to_owned()));
     }
 }
 
 #[test]
 fn invalid_policy_is_not_accepted() {
-    let [accepted, ..] = conditions_of(vec![policy(json!({ "rule": [] }))], &BTreeMap::new());
+    let [accepted, ..] = conditions_of(vec![policy(json!({ "rule": [] }))]);
     assert_eq!(accepted, ("False", "Invalid".to_owned()));
 }
 
@@ -140,7 +107,7 @@ fn invalid_policy_is_not_accepted() {
 fn advice_fits_the_cause_of_a_refusal() {
     let message = |caller: &str, cause: &str| {
         let detail = serde_json::from_value(json!({ "rule": 1, "cause": cause })).unwrap();
-        refused(&DeniedCallers {
+        callers_refused(&DeniedCallers {
             refused: [(caller.to_owned(), [detail].into())].into(),
             ..DeniedCallers::default()
         })
@@ -162,7 +129,7 @@ fn policy_lists_some_denied_callers_with_advice() {
         refused: (0..7).map(identity).map(unmatched).collect(),
         audited: [unmatched("10.0.0.9".to_owned())].into(),
     };
-    let draft = refused(&callers);
+    let draft = callers_refused(&callers);
     let named = (0..5).map(identity).collect::<Vec<_>>().join(", ");
     let message = format!(
         "refused: {named} and 2 more; allowed, because the policy is in audit mode: 10.0.0.9; to let a \
@@ -184,9 +151,8 @@ fn http_rule_reports_outdated_proxies_and_broader_rules() {
             pods: pods.iter().map(|pod| ((*pod).to_owned(), RuleVersion::Http)).collect(),
             gateway: has_gateway.then_some(RuleVersion::Http),
         };
-        let (_, wanted) =
-            desired_statuses(index, &BTreeMap::new(), &BTreeSet::new(), &outdated).pop_first().unwrap();
-        [1, 3].map(|at| wanted.drafts[at].reason.clone())
+        let wanted = first_status(index, &ProxyAccessReports { outdated, ..Default::default() });
+        [1, 3].map(|at| wanted.conditions[at].reason.clone())
     };
     assert_eq!(reasons(&index, &["shop/b"], true), ["Enforced", "NoBroaderRule"]);
     assert_eq!(reasons(&index, &["shop/a"], false), ["OutdatedProxies", "NoBroaderRule"]);

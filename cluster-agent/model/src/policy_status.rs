@@ -1,0 +1,69 @@
+//! The reports about one AccessPolicy or EgressPolicy, and the conditions that are derived from them. Pure.
+
+use crate::condition::{ConditionDraft, shorten};
+use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::diagnostics::report::{ConditionType, ObjectReport, ReportEffect, ReportReason};
+
+/// What the agent reports about one policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PolicyStatus {
+    /// The policy, such as `AccessPolicy shop/cart`.
+    object: String,
+    /// The `metadata.generation` that the status describes.
+    pub generation: Option<i64>,
+    /// The conditions, without transition times.
+    pub conditions: Vec<ConditionDraft>,
+    /// The ways in which the policy does not do what it says.
+    pub reports: Vec<ObjectReport>,
+}
+
+impl PolicyStatus {
+    pub(crate) fn new(object: String, generation: Option<i64>) -> Self {
+        PolicyStatus { object, generation, ..PolicyStatus::default() }
+    }
+
+    pub(crate) fn report(
+        &mut self,
+        field: &str,
+        reason: ReportReason,
+        effect: ReportEffect,
+        message: String,
+    ) {
+        self.reports.push(ObjectReport::new(&self.object, field, reason, effect, message));
+    }
+
+    /// Adds a condition that has the reasons and messages of all its reports so far. Without any, its message is `if_none`.
+    pub(crate) fn derive_condition(&mut self, kind: ConditionType, if_none: &str) {
+        let own = self.reports.iter().filter_map(|report| {
+            let condition = report.reason.condition().filter(|condition| condition.kind == kind)?;
+            Some((condition, report.message.as_str()))
+        });
+        let mut own = Vec::from_iter(own);
+        if own.is_empty() {
+            own.push((kind.without_reports(), if_none));
+        }
+        let reasons = Vec::from_iter(own.iter().map(|(condition, _)| condition.reason)).join(",");
+        let message = Vec::from_iter(own.iter().map(|(_, message)| *message)).join("; ");
+        self.conditions.push(ConditionDraft::new(kind.as_str(), own[0].0.status, &reasons, shorten(message)));
+    }
+
+    /// Adds the condition `ResolvedRefs`, which describes only its most harmful report.
+    pub(crate) fn derive_resolved_refs(&mut self, if_none: &str) {
+        let kind = ConditionType::ResolvedRefs;
+        let own = self.reports.iter().filter_map(|report| {
+            Some((report.reason.condition().filter(|condition| condition.kind == kind)?, report.finding()?))
+        });
+        let (condition, message) = match own.min_by(|(_, a), (_, b)| a.cmp(b)) {
+            Some((condition, worst)) => {
+                (condition, format!("{} {}; {}", worst.field, worst.cause, worst.effect))
+            }
+            None => (kind.without_reports(), if_none.to_owned()),
+        };
+        self.conditions.push(ConditionDraft::new(kind.as_str(), condition.status, condition.reason, message));
+    }
+
+    /// The findings that the reports give.
+    pub fn findings(&self) -> impl Iterator<Item = ConfigFinding> {
+        self.reports.iter().filter_map(ObjectReport::finding)
+    }
+}
