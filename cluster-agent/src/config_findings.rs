@@ -19,7 +19,6 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_SUSPICIONS_PER_NAME: usize = 5;
 
 /// The statuses of all AccessPolicies, and the findings that follow from them.
-#[derive(Default)]
 pub(crate) struct AccessPolicyStates {
     pub(crate) statuses: BTreeMap<PolicyKey, PolicyStatus>,
     pub(crate) findings: Vec<ConfigFinding>,
@@ -27,15 +26,11 @@ pub(crate) struct AccessPolicyStates {
 
 impl AccessPolicyStates {
     pub(crate) fn of(inputs: &mut PolicyStatusInputs) -> Self {
-        let config = inputs.config.borrow_and_update().clone();
-        let statuses = inputs.access_statuses();
-        let Some(config) = config else { return Self::default() };
+        let has_started = inputs.config.borrow_and_update().is_some();
+        let statuses = if has_started { inputs.access_statuses() } else { BTreeMap::new() };
         let index = inputs.index.read().unwrap_or_else(PoisonError::into_inner);
-        let is_peer = |name: &str| config.peers.keys().any(|peer| peer.as_str() == name);
-        let findings = statuses
-            .iter()
-            .flat_map(|(key, own)| access_findings(&index, key, &own.reports, is_peer))
-            .collect();
+        let findings =
+            statuses.iter().flat_map(|(key, own)| access_findings(&index, key, &own.reports)).collect();
         AccessPolicyStates { statuses, findings }
     }
 }

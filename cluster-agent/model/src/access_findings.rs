@@ -1,15 +1,19 @@
-//! The findings about AccessPolicies, from their rules and the reports in their status. Pure.
+//! The findings about AccessPolicies, from the reports in their status, or without a cluster from their rules. Pure.
 //!
 //! Invalid policies are not among them, because the source reports those with their files.
 
+use crate::access_status::check_rules;
 use crate::index::{ClusterIndex, IndexedPolicy, PolicyKey};
+use crate::policy_status::PolicyStatus;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
-use sealane_core::name::ServiceKey;
-use sealane_route::access::AccessRule;
+use sealane_core::model::foreign::pattern_domain;
+use sealane_core::name::{ServiceKey, TrustDomain};
 
 /// The maximum number of services for which one finding is repeated.
 const MAX_SERVICES_PER_FINDING: usize = 5;
+/// The default trust domain of Istio. No cluster has it unless it was chosen.
+const ISTIO_TRUST_DOMAIN: &str = "cluster.local";
 
 fn report(
     key: &PolicyKey,
@@ -21,12 +25,11 @@ fn report(
     ObjectReport::new(&format!("AccessPolicy {key}"), field, reason, effect, message)
 }
 
-/// All findings about a policy that has these reports. `is_cluster` says whether the agent knows a cluster of that name.
+/// All findings about a policy that has these reports.
 pub fn access_findings(
     index: &ClusterIndex,
     key: &PolicyKey,
     reports: &[ObjectReport],
-    is_cluster: impl Fn(&str) -> bool,
 ) -> Vec<ConfigFinding> {
     let Some(policy) = index.policies.get(key).filter(|policy| policy.errors.is_empty()) else {
         return Vec::new();
@@ -34,9 +37,7 @@ pub fn access_findings(
     if !policy.selector.is_empty() && reports.iter().any(|report| report.reason == ReportReason::NoPods) {
         return Vec::from_iter(without_pods(index, key, policy));
     }
-    let mut findings = rule_findings(key, policy);
-    findings.retain(|finding| !finding.kind.needs_confirmation() || !is_cluster(&finding.name));
-    findings.extend(reports.iter().filter_map(ObjectReport::finding));
+    let findings = Vec::from_iter(reports.iter().filter_map(ObjectReport::finding));
     let services = if findings.is_empty() { Default::default() } else { index.services_selected_by(key) };
     if services.is_empty() {
         return findings;
@@ -49,38 +50,56 @@ pub fn access_findings(
     services.into_iter().take(MAX_SERVICES_PER_FINDING).flat_map(for_service).collect()
 }
 
-/// The findings that need only the policy. Every cluster that it names gives one that needs confirmation.
+/// The findings that need only the policy, and for which `sealane validate` fails.
 #[must_use]
 pub fn rule_findings(key: &PolicyKey, policy: &IndexedPolicy) -> Vec<ConfigFinding> {
-    let mut reports = Vec::new();
+    rule_reports(key, policy)
+        .iter()
+        .filter(|report| is_error(report))
+        .filter_map(ObjectReport::finding)
+        .collect()
+}
+
+/// The other findings that need only the policy. `is_foreign` says whether a known ForeignMesh has a trust domain.
+pub fn rule_warnings(
+    key: &PolicyKey,
+    policy: &IndexedPolicy,
+    is_foreign: impl Fn(&TrustDomain) -> bool,
+) -> Vec<ConfigFinding> {
+    let mut reports = rule_reports(key, policy);
+    reports.retain(|report| !is_error(report));
     for (at, rule) in policy.access.iter().flat_map(|access| &access.rules).enumerate() {
-        let field = format!("spec.rules[{at}]");
-        let mut add_clusters = |part: &AccessRule, effect| {
-            for name in &part.clusters {
-                let message = format!("names the cluster {name}, which is not in the federation");
-                let report = report(key, &field, ReportReason::UnknownCluster, effect, message);
-                reports.push(ObjectReport { name: Some(name.clone()), ..report });
-            }
-        };
-        add_clusters(
-            rule,
-            if rule.is_deny() { ReportEffect::DeniesNobody } else { ReportEffect::AdmitsNobody },
-        );
-        rule.exceptions().iter().for_each(|exception| add_clusters(exception, ReportEffect::ExemptsNobody));
-        for claim in rule.tokens().flat_map(|token| token.scope_claims_with_spaces()) {
+        let patterns = rule.exceptions().iter().chain([rule]).flat_map(|part| &part.identities);
+        let mut domains = patterns.filter_map(|pattern| pattern_domain(pattern));
+        if domains.any(|domain| domain.as_str() == ISTIO_TRUST_DOMAIN && !is_foreign(&domain)) {
             let message = format!(
-                "lists a value with a space for the claim {claim}, where each value must be one scope"
+                "names Istio's trust domain {ISTIO_TRUST_DOMAIN}, but each cluster has its own: begin with */ns/ to match all clusters"
             );
+            let field = format!("spec.rules[{at}]");
             reports.push(report(
                 key,
                 &field,
-                ReportReason::ScopeWithSpace,
-                ReportEffect::ScopeNeverMatches,
+                ReportReason::UnknownTrustDomain,
+                ReportEffect::NeedsTrustDomain,
                 message,
             ));
         }
     }
     reports.iter().filter_map(ObjectReport::finding).collect()
+}
+
+fn rule_reports(key: &PolicyKey, policy: &IndexedPolicy) -> Vec<ObjectReport> {
+    let mut status = PolicyStatus::new(format!("AccessPolicy {key}"), policy.generation);
+    check_rules(&mut status, policy, None);
+    status.reports
+}
+
+/// An impossible identity is an error only in a deny rule, where it lets callers pass.
+fn is_error(report: &ObjectReport) -> bool {
+    matches!(
+        (report.reason, report.effect),
+        (ReportReason::ScopeWithSpace, _) | (ReportReason::ImpossibleIdentity, ReportEffect::DeniesNobody)
+    )
 }
 
 /// The finding for a selector that matches no pod; `None` if its workload may be scaled to zero.

@@ -3,9 +3,11 @@
 mod authorizer;
 mod callers;
 mod enforcement;
+mod references;
 
 pub use authorizer::check_authorizers;
 pub use callers::{DeniedCallers, callers_refused, denied_callers};
+pub(crate) use references::check_rules;
 
 use crate::index::{ClusterIndex, IndexedPolicy, PolicyKey};
 use crate::policy_status::PolicyStatus;
@@ -47,6 +49,7 @@ pub fn access_statuses(
 ) -> BTreeMap<PolicyKey, PolicyStatus> {
     let mut all_gaps = enforcement::gaps(index, &proxies.uncaptured, &proxies.outdated);
     let (no_callers, service_ports) = (DeniedCallers::default(), index.denied_service_ports());
+    let domains = references::caller_domains(config);
     let statuses = index.policies.iter().map(|(key, policy)| {
         let mut gaps = all_gaps.remove(key).unwrap_or_default();
         gaps.service_port = service_ports.iter().find(|found| found.policy == *key).cloned();
@@ -55,6 +58,9 @@ pub fn access_statuses(
 
         let mut status = PolicyStatus::new(format!("AccessPolicy {key}"), policy.generation);
         check_validity(&mut status, policy);
+        check_rules(&mut status, policy, domains.as_ref());
+        references::check_denies(&mut status);
+        let of_rules = status.reports.len();
         match policy.target.has_pods() {
             true => enforcement::check_pods(&mut status, policy, &gaps),
             false => enforcement::check_gateway(&mut status, index, key, policy),
@@ -67,9 +73,14 @@ pub fn access_statuses(
         if let Some(access) = &policy.access {
             check_authorizers(&mut status, access, index, config);
         }
+        if status.has_report_for(ConditionType::ResolvedRefs) {
+            status.derive_resolved_refs("every cluster and identity can match a caller");
+        }
+        // A value that matches nobody also misleads an audit, so its report keeps its effect.
         if policy.mode() == Some(PolicyMode::Audit) {
-            let with_target =
-                status.reports.iter_mut().filter(|report| report.reason != ReportReason::NoGateway);
+            let with_target = status.reports[of_rules..]
+                .iter_mut()
+                .filter(|report| report.reason != ReportReason::NoGateway);
             with_target.for_each(|report| report.effect = ReportEffect::OnlyAudited);
         }
         (key.clone(), status)
@@ -127,6 +138,8 @@ fn check_overlap(
 
 #[cfg(test)]
 mod end_user_tests;
+#[cfg(test)]
+mod reference_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -149,7 +149,7 @@ impl PolicyCheck<'_> {
         let is_valid = self.policy.errors.is_empty();
         if gaps.is_none() {
             let mut report = |reason, message| {
-                status.report("spec.podSelector", reason, ReportEffect::NoPodSelected, message)
+                status.report("spec.podSelector", reason, ReportEffect::NoPodSelected, message);
             };
             report(ReportReason::NoPods, "it selects no pod that is there now".to_owned());
             if let Some(typo) = self.selector_typo().filter(|_| is_valid) {

@@ -22,14 +22,25 @@ impl PolicyStatus {
         PolicyStatus { object, generation, ..PolicyStatus::default() }
     }
 
+    /// Adds a report, and returns it.
     pub(crate) fn report(
         &mut self,
         field: &str,
         reason: ReportReason,
         effect: ReportEffect,
         message: String,
-    ) {
+    ) -> &mut ObjectReport {
+        let at = self.reports.len();
         self.reports.push(ObjectReport::new(&self.object, field, reason, effect, message));
+        &mut self.reports[at]
+    }
+
+    /// Whether a report sets this condition.
+    pub(crate) fn has_report_for(&self, kind: ConditionType) -> bool {
+        self.reports
+            .iter()
+            .filter_map(|report| report.reason.condition())
+            .any(|condition| condition.kind == kind)
     }
 
     /// Adds a condition that has the reasons and messages of all its reports so far. Without any, its message is `if_none`.

@@ -10,12 +10,8 @@ use serde_json::json;
 fn findings(index: &mut ClusterIndex, app: &str, reason: ReportReason) -> Vec<String> {
     let report =
         ObjectReport::new("AccessPolicy shop/p", "spec", reason, ReportEffect::Unspecified, String::new());
-    index.apply(put(
-        "shop/p",
-        json!({"podSelector": selecting(app), "rules": [{"clusters": ["east", "wset"]}]}),
-    ));
-    let found =
-        access_findings(index, index.policies.keys().next().unwrap(), &[report], |name| name == "east");
+    index.apply(put("shop/p", json!({"podSelector": selecting(app), "rules": [{"clusters": ["east"]}]})));
+    let found = access_findings(index, index.policies.keys().next().unwrap(), &[report]);
     found
         .iter()
         .map(|f| format!("{} {}", f.kind.as_str(), f.service.as_ref().map_or("-", |s| s.name.as_str())))
@@ -37,7 +33,7 @@ fn selector_with_a_typo_is_found_but_not_a_service_that_is_scaled_to_zero() {
 #[test]
 fn findings_name_the_service_of_the_selected_pods() {
     let no_keys = ReportReason::KeysFetchFailed;
-    assert_eq!(findings(&mut index(), "web", no_keys), ["unknown-cluster web", "keys-unavailable web"]);
+    assert_eq!(findings(&mut index(), "web", no_keys), ["keys-unavailable web"]);
 }
 
 #[test]

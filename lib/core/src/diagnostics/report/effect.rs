@@ -21,6 +21,7 @@ pub enum ReportEffect {
     AdmitsNobody,
     DeniesNobody,
     ExemptsNobody,
+    NeedsTrustDomain,
     ScopeNeverMatches,
     TokensRefused,
     TokensRefusedAfterExpiry,
@@ -52,6 +53,9 @@ impl ReportEffect {
             Self::AdmitsNobody => return format!("{field} admits no caller by this name"),
             Self::DeniesNobody => return format!("{field} denies no caller by this name"),
             Self::ExemptsNobody => return format!("{field} exempts no caller by this name"),
+            Self::NeedsTrustDomain => {
+                "the identity matches no caller unless a cluster or a ForeignMesh has this trust domain"
+            }
             Self::ScopeNeverMatches => "a token's scopes are compared one by one, so this value matches none",
             Self::TokensRefused => "requests with a token of this issuer get 503",
             Self::TokensRefusedAfterExpiry => {

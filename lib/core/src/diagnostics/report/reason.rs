@@ -120,6 +120,8 @@ reasons! {
     Audit, condition(Enforced = False);
     /// A deny rule names a Service's port instead of the pod's.
     DenyOnServicePort, condition(Enforced = False), finding(NoEffect, "names the wrong port: ");
+    /// A deny rule has a cluster or an identity pattern that matches no caller.
+    DenyMatchesNobody, condition(Enforced = False);
     /// Selected pods have no proxy.
     PodsWithoutProxy, condition(Enforced = False);
     /// Selected pods in node mode have no ready worker.
@@ -144,7 +146,13 @@ reasons! {
     Overridden, condition(Enforced = False);
 
     /// A rule names a cluster that is not a member.
-    UnknownCluster, finding(UnknownCluster, "");
+    UnknownCluster, condition(ResolvedRefs = False), finding(UnknownCluster, "");
+    /// An identity pattern fits the trust domain of no cluster or foreign mesh.
+    UnknownTrustDomain, condition(ResolvedRefs = False), finding(NoEffect, "");
+    /// No caller's identity has the form of a pattern.
+    ImpossibleIdentity, condition(ResolvedRefs = False), finding(NoEffect, "");
+    /// A rule's `clusters` or `namespaces` exclude every caller that one of its identity patterns matches.
+    ConflictingFields, condition(ResolvedRefs = False), finding(NoEffect, "");
     /// A rule lists several scopes as one value.
     ScopeWithSpace, finding(NoEffect, "");
     /// A broader rule admits what a rule limits.
