@@ -6,8 +6,8 @@ use super::uid::ProxyUid;
 use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, identity_header, patch};
 use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS, annotation_list};
 use sealane_core::labels::{
-    IDENTITY_HEADER_PORTS, MIRROR_ANNOTATION, MeshMode, PROXY_LIMITS, PROXY_UID, UnknownMeshMode,
-    WORKLOAD_API_VOLUME,
+    EXCLUDE_CIDRS_ANNOTATION, EXCLUDE_PORTS_ANNOTATION, IDENTITY_HEADER_PORTS, MIRROR_ANNOTATION, MeshMode,
+    PROXY_LIMITS, PROXY_UID, UnknownMeshMode, WORKLOAD_API_VOLUME,
 };
 use sealane_core::name::{ServiceAccount, ServiceKey};
 use sealane_core::net::cidr::Cidr;
@@ -18,8 +18,6 @@ use std::num::NonZeroU16;
 
 const CAPTURE_MODE_ANNOTATION: &str = "sealane.dev/capture";
 const OUTBOUND_ANNOTATION: &str = "sealane.dev/outbound";
-const EXCLUDE_PORTS_ANNOTATION: &str = "sealane.dev/exclude-ports";
-const EXCLUDE_CIDRS_ANNOTATION: &str = "sealane.dev/exclude-cidrs";
 const PROXY_REQUESTS_ANNOTATION: &str = "sealane.dev/proxy-requests";
 const PROXY_LIMITS_ANNOTATION: &str = "sealane.dev/proxy-limits";
 const PROXY_STATE_ANNOTATION: &str = "sealane.dev/proxy-state";

@@ -3,15 +3,17 @@
 //! An invalid policy has no findings, because the source reports it with its file.
 
 use crate::index::{ClusterIndex, IndexedEgressPolicy, PodInfo, PolicyKey};
-use crate::policy_status::PolicyStatus;
+use crate::policy_status::{PolicyStatus, privileged_message, too_many_labels_message};
 use crate::proxy_config::{ProxyStatus, SharedProxyConfig};
 use crate::truncated_list::TruncatedList;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
+use sealane_core::labels::{EXCLUDE_CIDRS_ANNOTATION, EXCLUDE_PORTS_ANNOTATION};
 use sealane_core::name::PodKey;
 use sealane_proto::hello::FEATURE_EGRESS;
 use sealane_route::access::PolicyMode;
 use sealane_route::egress::Via;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Why a policy does not restrict all outside traffic of a pod that it selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +23,9 @@ enum EnforcementGap {
     OutdatedProxies,
     UdpNotRejected,
     Overridden,
+    ExcludedPorts,
+    PrivilegedContainers,
+    TooManyLabels,
 }
 
 impl EnforcementGap {
@@ -31,6 +36,9 @@ impl EnforcementGap {
             Self::OutdatedProxies => ReportReason::OutdatedProxies,
             Self::UdpNotRejected => ReportReason::UdpNotRejected,
             Self::Overridden => ReportReason::Overridden,
+            Self::ExcludedPorts => ReportReason::ExcludedPorts,
+            Self::PrivilegedContainers => ReportReason::PrivilegedContainers,
+            Self::TooManyLabels => ReportReason::TooManyLabels,
         }
     }
 
@@ -50,6 +58,12 @@ impl EnforcementGap {
             Self::UdpNotRejected => format!(
                 "these pods started before the policy was enforced, so only their TCP is restricted: {pods}. Replace them"
             ),
+            Self::ExcludedPorts => format!(
+                "these pods reach some ports or addresses without their proxies, because the annotation {EXCLUDE_PORTS_ANNOTATION} or \
+                 {EXCLUDE_CIDRS_ANNOTATION} of the pod or its namespace names them: {pods}"
+            ),
+            Self::PrivilegedContainers => privileged_message(pods),
+            Self::TooManyLabels => too_many_labels_message(pods),
             Self::Overridden => {
                 format!(
                     "these pods ignore it, because an Enforce policy of its namespace selects them: {pods}"
@@ -109,7 +123,10 @@ impl PolicyCheck<'_> {
         let pods = self.index.pods_in_scope(self.key);
         for (name, pod) in pods.filter(|(_, pod)| self.policy.selector.selects(&pod.labels)) {
             let gaps = gaps.get_or_insert_with(PodsByGap::new);
-            if let Some(gap) = self.gap_of(name, pod, proxies) {
+            let of_proxy = self.gap_of(name, pod, proxies);
+            let of_spec =
+                (of_proxy != Some(EnforcementGap::PodsWithoutProxy)).then(|| self.gaps_in_spec(name, pod));
+            for gap in of_proxy.into_iter().chain(of_spec.into_iter().flatten()) {
                 gaps.entry(gap).or_default().add(name);
             }
         }
@@ -134,6 +151,30 @@ impl PolicyCheck<'_> {
                     .then_some(EnforcementGap::Overridden)
             }
         })
+    }
+
+    /// The ways around the policy that a meshed pod's own annotations, labels and containers open.
+    fn gaps_in_spec(&self, name: &PodKey, pod: &PodInfo) -> impl Iterator<Item = EnforcementGap> + use<> {
+        let excluded =
+            |annotation| self.index.inherited_annotation(name, pod, annotation).split(',').map(str::trim);
+        // No policy restricts DNS. Only the webhook and the node proxy read these annotations.
+        let has_exclusions = (pod.mesh.injected || pod.mesh.node.is_announced())
+            && (excluded(EXCLUDE_PORTS_ANNOTATION).any(|port| !["", "53"].contains(&port))
+                || excluded(EXCLUDE_CIDRS_ANNOTATION).any(|range| !range.is_empty()));
+        let widens = |(key, other): (&PolicyKey, &Arc<IndexedEgressPolicy>)| {
+            key != self.key
+                && key.namespace == self.key.namespace
+                && other.mode == self.policy.mode
+                && !other.selector.is_empty()
+        };
+        let is_widened = pod.labels.is_unknown()
+            && self.index.egress_policies_of(&name.namespace, &pod.labels).into_iter().any(widens);
+        let gaps = [
+            (has_exclusions, EnforcementGap::ExcludedPorts),
+            (pod.has_net_admin, EnforcementGap::PrivilegedContainers),
+            (is_widened, EnforcementGap::TooManyLabels),
+        ];
+        gaps.into_iter().filter_map(|(is_open, gap)| is_open.then_some(gap))
     }
 
     fn validity(&self, status: &mut PolicyStatus) {
@@ -220,3 +261,6 @@ impl PolicyCheck<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,25 @@
 //! The reports about one AccessPolicy or EgressPolicy, and the conditions that are derived from them. Pure.
 
 use crate::condition::{ConditionDraft, shorten};
+use crate::truncated_list::TruncatedList;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::report::{ConditionType, ObjectReport, ReportEffect, ReportReason};
+
+/// The message of [`ReportReason::PrivilegedContainers`].
+pub(crate) fn privileged_message(pods: &TruncatedList) -> String {
+    format!(
+        "these pods have a container that is privileged or has NET_ADMIN, so it can remove the redirect to the proxy: {pods}. \
+         Drop the privilege, or add a NetworkPolicy"
+    )
+}
+
+/// The message of [`ReportReason::TooManyLabels`].
+pub(crate) fn too_many_labels_message(pods: &TruncatedList) -> String {
+    format!(
+        "these pods have too many labels to store, so every podSelector matches them, and the rules of other policies allow more: \
+         {pods}. Remove labels"
+    )
+}
 
 /// What the agent reports about one policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -35,6 +35,10 @@ pub const PROXY_UID: &str = "sealane.dev/proxy-uid";
 pub const INJECTED_UID: &str = "sealane.dev/injected-uid";
 /// The annotation that is `true` if a sidecar's capture rules reject UDP to the outside, as an enforced EgressPolicy needs.
 pub const INJECTED_UDP_REJECT: &str = "sealane.dev/injected-udp-reject";
+/// The annotation of a pod or a namespace that lists the destination ports that are not captured.
+pub const EXCLUDE_PORTS_ANNOTATION: &str = "sealane.dev/exclude-ports";
+/// The annotation of a pod or a namespace that lists the destination ranges that are not captured.
+pub const EXCLUDE_CIDRS_ANNOTATION: &str = "sealane.dev/exclude-cidrs";
 /// The sidecar's default UID. No common image has such a user.
 pub const DEFAULT_PROXY_UID: u32 = 5678;
 

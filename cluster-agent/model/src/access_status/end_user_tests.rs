@@ -104,3 +104,31 @@ fn shadowed_names_the_rule_that_needs_no_token() {
     let expected = ConditionDraft::new("Shadowed", "True", "BroaderRule", message.to_owned());
     assert_eq!(condition("Shadowed", &rules, json!({}), &OutdatedProxies::default()), expected);
 }
+
+#[test]
+fn privileges_and_udp_ports_of_a_pod_are_reported() {
+    let net_admin = json!({"capabilities": {"add": ["NET_ADMIN"]}});
+    let udp = |port: u16| json!({"containers": [{"ports": [{"containerPort": port, "protocol": "UDP"}]}]});
+    for (spec, expected) in [
+        (
+            json!({"initContainers": [{"name": sealane_core::labels::CAPTURE_CONTAINER, "securityContext": net_admin}]}),
+            "Enforced",
+        ),
+        (
+            json!({"containers": [{"securityContext": {"capabilities": {"drop": ["ALL"], "add": ["CHOWN"]}}}]}),
+            "Enforced",
+        ),
+        (json!({"initContainers": [{"name": "vpn", "securityContext": net_admin}]}), "PrivilegedContainers"),
+        (json!({"containers": [{"securityContext": {"privileged": true}}]}), "PrivilegedContainers"),
+        (udp(81), "Enforced"),
+        (udp(80), "UdpPorts"),
+    ] {
+        let mut pod = sidecar(INBOUND_CAPTURE, "true");
+        pod["spec"] = spec.clone();
+        assert_eq!(
+            condition("Enforced", &json!([deny()]), pod, &OutdatedProxies::default()).reason,
+            expected,
+            "{spec}"
+        );
+    }
+}

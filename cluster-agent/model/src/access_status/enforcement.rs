@@ -2,7 +2,7 @@
 
 use crate::index::policy::{DeniedServicePort, PodMtlsMode, PolicyTarget};
 use crate::index::{ClusterIndex, IndexedPolicy, OPEN_PORTS, PodInfo, PolicyKey, SidecarBypass, WorkerFault};
-use crate::policy_status::PolicyStatus;
+use crate::policy_status::{PolicyStatus, privileged_message, too_many_labels_message};
 use crate::proxy_config::OutdatedProxies;
 use crate::truncated_list::TruncatedList;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
@@ -35,12 +35,34 @@ pub(super) struct EnforcementGaps<'a> {
     excluded: TruncatedList,
     /// Pods in node mode with a probe on the port of a deny, a token or an authorizer. No rule applies to their node's network there.
     probed: TruncatedList,
+    /// Pods that can remove their inbound capture.
+    privileged: TruncatedList,
+    /// Pods that declare a UDP port that the policy covers.
+    with_udp: TruncatedList,
+    /// Pods whose labels are unknown, so that other policies' allow rules apply too.
+    too_many_labels: TruncatedList,
     /// Pods whose proxy is too old for the policy's rules.
     outdated: TruncatedList,
     /// The first deny rule that names a Service's port instead of the pod's.
     pub(super) service_port: Option<DeniedServicePort>,
     /// For a policy with `http` rules: the policies that select one of its pods too.
     pub(super) neighbours: BTreeSet<PolicyKey>,
+}
+
+impl EnforcementGaps<'_> {
+    /// Adds the ways around a pod's proxy that remain when its ports are captured.
+    fn check_pod_spec(&mut self, key: &PodKey, pod: &PodInfo, required: &PlaintextRequirement) {
+        if pod.has_net_admin {
+            self.privileged.add(key);
+        }
+        if pod.udp_ports.iter().any(|port| required.ports().contains(*port)) {
+            self.with_udp.add(key);
+        }
+    }
+}
+
+fn has_allow_rules(policy: &IndexedPolicy) -> bool {
+    policy.access.iter().flat_map(|access| &access.rules).any(|rule| !rule.is_deny())
 }
 
 /// What a policy needs of its pods, so that no plaintext caller bypasses it.
@@ -121,6 +143,15 @@ pub(super) fn gaps<'a>(
                 && node.probe_ports.iter().any(|probe| required.rule_ports.contains(probe.number))
             {
                 gaps.probed.add(key);
+            }
+            if pod.inbound_port.is_some() && !policy.is_noop() {
+                gaps.check_pod_spec(key, pod, required);
+            }
+            let widens = |(other_key, other): &(&PolicyKey, &IndexedPolicy)| {
+                other_key != policy_key && !other.selector.is_empty() && has_allow_rules(other)
+            };
+            if pod.labels.is_unknown() && has_allow_rules(policy) && policies.iter().any(widens) {
+                gaps.too_many_labels.add(key);
             }
         }
     }
@@ -251,6 +282,19 @@ fn bypasses(gaps: &EnforcementGaps) -> Vec<(ReportReason, String)> {
             gaps.starts_uncaptured
         );
         why.push((ReportReason::StartsUncaptured, message));
+    }
+    if !gaps.privileged.is_empty() {
+        why.push((ReportReason::PrivilegedContainers, privileged_message(&gaps.privileged)));
+    }
+    if !gaps.with_udp.is_empty() {
+        let message = format!(
+            "these pods declare UDP ports, and proxies check only TCP: {}. Restrict these ports with a NetworkPolicy",
+            gaps.with_udp
+        );
+        why.push((ReportReason::UdpPorts, message));
+    }
+    if !gaps.too_many_labels.is_empty() {
+        why.push((ReportReason::TooManyLabels, too_many_labels_message(&gaps.too_many_labels)));
     }
     why
 }

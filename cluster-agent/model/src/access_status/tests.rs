@@ -168,3 +168,26 @@ fn http_rule_reports_outdated_proxies_and_broader_rules() {
         assert_eq!(reasons(&index, &[], false)[1], expected);
     }
 }
+
+#[test]
+fn pod_with_too_many_labels_is_reported_if_another_policy_admits_more() {
+    let IndexChange::Put(IndexedObject::Pod(key, mut labelled)) = pod("a", Some(15008)) else {
+        panic!("it is no pod")
+    };
+    labelled.labels = BTreeMap::from_iter((0..129).map(|n| (format!("l{n}"), String::new()))).into();
+    let mut index = ClusterIndex::default();
+    index.apply(IndexChange::Put(IndexedObject::Pod(key, labelled)));
+    index.apply(policy(json!({"mtls": "Strict", "rules": [{"namespaces": ["web"]}]})));
+    let reason = |index: &ClusterIndex| {
+        first_status(index, &ProxyAccessReports::default()).conditions.remove(1).reason
+    };
+    assert_eq!(reason(&index), "Enforced");
+    let other =
+        policy(json!({"podSelector": {"matchLabels": {"app": "public"}}, "rules": [{"identities": ["*"]}]}));
+    let IndexChange::Put(IndexedObject::Policy(key, other)) = other else { panic!("it is no policy") };
+    index.apply(IndexChange::Put(IndexedObject::Policy(
+        PolicyKey { name: "public".to_owned(), ..key },
+        other,
+    )));
+    assert_eq!(reason(&index), "TooManyLabels");
+}

@@ -1,6 +1,7 @@
-//! The parts of a pod's containers that node mode and host ports need. Nothing in them is validated.
+//! The parts of a pod's containers that node mode, host ports and the status of policies need. Nothing in them is validated.
 
 use super::HostPort;
+use sealane_core::labels::CAPTURE_CONTAINER;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -20,6 +21,7 @@ struct Container {
     readiness_probe: Value,
     startup_probe: Value,
     lifecycle: Value,
+    security_context: Value,
 }
 
 /// A port to which the kubelet connects, for a probe or a lifecycle hook.
@@ -50,6 +52,25 @@ impl ContainerList {
         ports.any(|port| {
             port["containerPort"] == number
                 && port["protocol"].as_str().is_none_or(|protocol| protocol == "TCP")
+        })
+    }
+
+    pub(super) fn udp_ports(&self) -> impl Iterator<Item = u16> {
+        let ports = self.0.iter().filter_map(|container| container.ports.as_array()).flatten();
+        ports
+            .filter(|port| port["protocol"] == "UDP")
+            .filter_map(|port| port["containerPort"].as_u64()?.try_into().ok())
+    }
+
+    /// Whether a container may change the pod's nftables rules. The one that writes the capture rules does not count.
+    pub(super) fn has_net_admin(&self) -> bool {
+        let grants = |capability: &str| {
+            ["NET_ADMIN", "ALL"].contains(&capability.to_ascii_uppercase().trim_start_matches("CAP_"))
+        };
+        self.0.iter().filter(|container| container.name != CAPTURE_CONTAINER).any(|container| {
+            let context = &container.security_context;
+            let added = context["capabilities"]["add"].as_array().into_iter().flatten();
+            context["privileged"] == true || added.filter_map(Value::as_str).any(grants)
         })
     }
 

@@ -83,6 +83,10 @@ pub struct PodSettings {
     pub host_network: bool,
     /// The TCP host ports of the pod's containers.
     pub host_ports: Box<[HostPort]>,
+    /// The UDP ports that the pod's containers declare.
+    pub udp_ports: Box<[u16]>,
+    /// Whether a container is privileged or has `NET_ADMIN`, so that it can change the capture rules.
+    pub has_net_admin: bool,
     /// The port of the pod's inbound proxy.
     pub inbound_port: Option<u16>,
     /// The ports that bypass the sidecar, according to its annotations.
@@ -176,6 +180,8 @@ impl PodInfo {
             account,
             host_network,
             host_ports: spec.containers.host_ports(),
+            udp_ports: spec.containers.udp_ports().chain(spec.init_containers.udp_ports()).collect(),
+            has_net_admin: spec.containers.has_net_admin() || spec.init_containers.has_net_admin(),
             inbound_port,
             bypass,
             injection,

@@ -130,7 +130,13 @@ reasons! {
     Unencrypted, condition(Enforced = False);
     /// The traffic of selected pods is not redirected to their proxies.
     NotCaptured, condition(Enforced = False);
-    /// Selected pods exclude ports from capture.
+    /// Selected pods have containers that may change the capture rules.
+    PrivilegedContainers, condition(Enforced = False);
+    /// Selected pods have too many labels to store, so the allow rules of policies for other pods apply to them too.
+    TooManyLabels, condition(Enforced = False);
+    /// Selected pods declare UDP ports, whose callers no proxy checks.
+    UdpPorts, condition(Enforced = False);
+    /// Selected pods exclude ports or address ranges from capture.
     ExcludedPorts, condition(Enforced = False);
     /// Selected pods in node mode have a probe on a port of the rules.
     ProbePorts, condition(Enforced = False);
