@@ -16,7 +16,7 @@ const TIME_ROUNDING_PERIOD_MS: u64 = 300_000;
 const MAX_REPORT_AGE_MS: u64 = 3 * TIME_ROUNDING_PERIOD_MS;
 /// Byte limit for one replica's callers. The ConfigMap holds 1 MiB for all replicas.
 const MAX_CALLS_BYTES: usize = 24_000;
-/// Limit on the listed pods whose sidecar is bypassed. An AccessPolicy condition names fewer pods than this.
+/// Limit on the listed pods whose sidecar is bypassed. A condition names fewer pods than this.
 const MAX_UNCAPTURED_PODS: usize = 20;
 /// Byte limit for each list of proxies that are too old. It fits about a hundred pods.
 const MAX_OUTDATED_BYTES: usize = 4_000;
@@ -28,6 +28,9 @@ struct ReplicaReport {
     calls: Vec<ReportedCall>,
     /// The pods whose sidecars report that callers bypass them.
     uncaptured: Vec<String>,
+    /// The pods whose sidecars report that outbound traffic bypasses them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    bypassed: Vec<String>,
     /// The proxies that are too old for rules with methods or paths: a sidecar's pod, or `None` for gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     outdated: Vec<Option<String>>,
@@ -64,7 +67,7 @@ fn rounded(ms: u64) -> u64 {
 
 /// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
-    let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
+    let (mut calls, mut uncaptured, mut bypassed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let [mut outdated, mut without_v2, mut without_end_user, mut without_egress] =
         [const { BTreeSet::new() }; 4];
     for proxy in proxies {
@@ -84,9 +87,16 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
         if proxy.uncaptured.is_some() {
             uncaptured.extend(proxy.pod.clone());
         }
+        if proxy.bypassed.is_some() {
+            bypassed.extend(proxy.pod.clone());
+        }
     }
     let too_old = [outdated, without_v2, without_end_user, without_egress];
-    if calls.is_empty() && uncaptured.is_empty() && too_old.iter().all(BTreeSet::is_empty) {
+    if calls.is_empty()
+        && uncaptured.is_empty()
+        && bypassed.is_empty()
+        && too_old.iter().all(BTreeSet::is_empty)
+    {
         return String::new();
     }
     let mut bytes_left = MAX_CALLS_BYTES;
@@ -98,13 +108,15 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
         left.is_some()
     };
     let calls = calls.into_iter().take_while(fits).collect();
-    let uncaptured = uncaptured.into_iter().take(MAX_UNCAPTURED_PODS).collect();
+    let [uncaptured, bypassed] =
+        [uncaptured, bypassed].map(|pods| pods.into_iter().take(MAX_UNCAPTURED_PODS).collect());
     let [outdated, without_traffic_policy_v2, without_end_user_rules, without_egress] =
         too_old.map(truncate_outdated);
     let report = ReplicaReport {
         at_ms: rounded(now.0),
         calls,
         uncaptured,
+        bypassed,
         outdated,
         without_traffic_policy_v2,
         without_end_user_rules,
@@ -139,6 +151,8 @@ pub(super) fn read(
                 let uncaptured =
                     |pod| ProxyStatus { uncaptured: Some(String::new()), ..proxy(false, Some(pod)) };
                 proxies.extend(report.uncaptured.into_iter().map(uncaptured));
+                let bypassed = |pod| ProxyStatus { bypassed: Some(String::new()), ..proxy(false, Some(pod)) };
+                proxies.extend(report.bypassed.into_iter().map(bypassed));
                 let outdated =
                     |pod: Option<String>| ProxyStatus { is_outdated: true, ..proxy(pod.is_none(), pod) };
                 proxies.extend(report.outdated.into_iter().map(outdated));
@@ -260,6 +274,7 @@ pub(super) mod tests {
             gateway,
             called,
             uncaptured,
+            ProxyStatus { bypassed: Some(String::new()), ..sidecar(vec![]) },
             outdated(proxy(true, None)),
             outdated(sidecar(vec![])),
             without_v2,
