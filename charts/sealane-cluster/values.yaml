@@ -288,7 +288,7 @@ injection:
   # -- Whether the agent injects a sidecar into new pods that have the label `sealane.dev/mesh: sidecar` or `sealane.dev/inject: enabled`,
   # or whose namespace has it. A first `sealane cluster add` sets this to `true`, unless `rbac.create` is `false`
   enabled: false
-  # -- The webhook's failure policy while no agent responds: `Ignore` starts the pod without a sidecar, `Fail` rejects it
+  # -- The webhook's failure policy while no agent responds: `Ignore` starts the pod without a sidecar unless an enforced policy selects it, `Fail` rejects it
   failurePolicy: Ignore
   # -- What a meshed pod does with a call to an unknown destination while no agent answers: `forward` sends it unchanged,
   # `refuse` closes the connection

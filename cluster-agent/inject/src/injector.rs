@@ -1,16 +1,19 @@
 //! Decides one admission review within the API server's timeout.
 //!
 //! The checks against the API server run in a task that outlives the review and fills a cache. If they fail or are late, the
-//! cached result is used. Without one, the pod is admitted without a sidecar and with the reason in its status annotation,
-//! or is refused if the `failurePolicy` is `Fail` or the pod asks for the identity header.
+//! cached result is used. Without one, a pod that an enforced policy selects gets its sidecar unchecked, or is denied. Any other
+//! pod is admitted without a sidecar and with the reason in its status annotation, or is refused if the `failurePolicy` is `Fail`
+//! or the pod asks for the identity header.
 
 use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
 use super::egress::EgressCapturePlan;
 use super::inbound::HookToken;
 use super::options::{InjectOptions, NamespaceMetadata};
 use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
+use super::proxy_requirement::{ProxyRequirement, pod_labels};
 use super::{SidecarSettings, mesh, node_mode, patch, reinvocation};
 use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation};
+use sealane_agent_source::SourceSyncState;
 use sealane_core::name::{NameError, Namespace};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -49,8 +52,8 @@ pub(super) enum ReviewError {
     /// The dry-run checks timed out, or too many are already queued.
     #[error("the API server did not answer a dry run in time")]
     Timeout,
-    /// The dry run refused the pod with every sidecar variant and without one, and the `failurePolicy` forbids admitting it
-    /// without a sidecar.
+    /// The dry run refused the pod with every sidecar variant and without one, and the `failurePolicy` or an enforced
+    /// policy forbids admitting it without a sidecar.
     #[error("a dry run refused the pod even without a sidecar: {0}")]
     PodRefused(String),
 }
@@ -91,6 +94,7 @@ pub(super) struct SidecarInjector {
     client: kube::Client,
     settings: Arc<SidecarSettings>,
     index: Arc<RwLock<ClusterIndex>>,
+    sync_state: watch::Receiver<SourceSyncState>,
     ranges: watch::Receiver<Vec<Cidr>>,
     /// Whether the webhook's `failurePolicy` is `Ignore`.
     fails_open: watch::Receiver<bool>,
@@ -103,12 +107,13 @@ impl SidecarInjector {
         client: kube::Client,
         settings: Arc<SidecarSettings>,
         index: Arc<RwLock<ClusterIndex>>,
+        sync_state: watch::Receiver<SourceSyncState>,
         ranges: watch::Receiver<Vec<Cidr>>,
         fails_open: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let cache = CheckCache { namespaces: TtlCache(BTreeMap::new()), verdicts: TtlCache(BTreeMap::new()) };
         let (checks, cache) = (Arc::new(Semaphore::new(MAX_CHECKS)), Mutex::new(cache));
-        Arc::new(SidecarInjector { client, settings, index, ranges, fails_open, checks, cache })
+        Arc::new(SidecarInjector { client, settings, index, sync_state, ranges, fails_open, checks, cache })
     }
 
     /// Computes the patch for a new pod.
@@ -134,24 +139,49 @@ impl SidecarInjector {
         }
         let review = self.review(namespace, pod, ranges, hook_token);
         let review = Arc::new(review.without_sidecar().map_err(DryRunError::Malformed)?);
-        let error = match self.check_in_background(review.clone()).await {
-            Ok(outcome) => return Ok(outcome),
-            Err(error) => error,
-        };
+        self.check_in_background(review.clone()).await.or_else(|error| self.decide_unchecked(&review, error))
+    }
+
+    /// Decides without the result of the checks, which failed with `error`.
+    fn decide_unchecked(
+        &self,
+        review: &PodReview,
+        error: ReviewError,
+    ) -> Result<AdmissionOutcome, ReviewError> {
+        let (indexed, cached) =
+            (self.indexed_namespace(&review.namespace), self.cache().namespaces.get(&review.namespace));
+        // The index lacks a namespace that was applied together with its pods.
+        let metadata = cached.as_ref().map_or(&indexed, |state| &state.metadata);
         // The init container of node mode is the same for every pod, so it is added without a dry run.
-        let indexed = self.indexed_namespace(&review.namespace);
-        if review.requests_node_mode(&indexed) {
-            return Ok(review.node_outcome(&indexed, self.wait_patch(&review, &indexed)));
+        if let Some(namespace) =
+            [&indexed, metadata].into_iter().find(|known| review.requests_node_mode(known))
+        {
+            return Ok(review.node_outcome(namespace, self.wait_patch(review, namespace)));
         }
-        if let Some(outcome) = self.cached_outcome(&review) {
+        if let Some(outcome) = self.cached_outcome(review) {
             tracing::warn!(namespace = %review.namespace, %error, "the webhook is using the cached result of an earlier dry run");
+            return Ok(outcome);
+        }
+        // Return no error for such a pod: the API server ignores it, unless the `failurePolicy` is really `Fail`.
+        if let Some(requirement) = self.proxy_requirement(review, metadata) {
+            let outcome = match cached {
+                Some(state) => unchecked_sidecar(review, &state, &error),
+                None => unsupported_pod(review, indexed),
+            };
+            let outcome = outcome.unwrap_or_else(|| AdmissionOutcome {
+                denial: Some(requirement.denial(&error)),
+                ..AdmissionOutcome::default()
+            });
+            tracing::warn!(
+                namespace = %review.namespace, %error, %requirement, denied = outcome.denial.is_some(),
+                "cannot check the injection of a pod that needs a proxy"
+            );
             return Ok(outcome);
         }
         if !*self.fails_open.borrow() {
             return Err(error);
         }
-        let state = self.cache().namespaces.get(&review.namespace).unwrap_or_default();
-        let outcome = review.refused(&format!("{error}; replace the pod"), &state.metadata);
+        let outcome = review.refused(&format!("{error}; replace the pod"), metadata);
         if outcome.denial.is_none() {
             tracing::warn!(namespace = %review.namespace, %error, "a pod starts without a sidecar");
         }
@@ -200,7 +230,7 @@ impl SidecarInjector {
             }
         };
         if let InjectionVerdict::PodRefused(reason) = &verdict
-            && !*self.fails_open.borrow()
+            && (!*self.fails_open.borrow() || self.proxy_requirement(review, &state.metadata).is_some())
         {
             return Err(ReviewError::PodRefused(reason.clone()));
         }
@@ -236,6 +266,16 @@ impl SidecarInjector {
             return Err("the node proxy is not installed".to_owned());
         }
         node_mode::wait_patch(&review.pod, namespace, &self.settings)
+    }
+
+    fn proxy_requirement(
+        &self,
+        review: &PodReview,
+        metadata: &NamespaceMetadata,
+    ) -> Option<ProxyRequirement> {
+        let is_synced = self.sync_state.borrow().not_synced_reason().is_none();
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        ProxyRequirement::of(is_synced.then_some(&*index), &review.pod, (&review.namespace, metadata))
     }
 
     fn indexed_namespace(&self, namespace: &Namespace) -> NamespaceMetadata {
@@ -275,8 +315,7 @@ impl SidecarInjector {
         ranges: Vec<Cidr>,
         hook_token: HookToken,
     ) -> PodReview {
-        let labels = serde_json::from_value::<BTreeMap<String, String>>(pod["metadata"]["labels"].clone());
-        let labels = labels.unwrap_or_default().into();
+        let labels = pod_labels(&pod);
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         PodReview {
             required_capture: index.required_capture(&namespace, &labels),
@@ -296,6 +335,24 @@ fn verdict_key(review: &PodReview, options: &InjectOptions) -> VerdictKey {
     (review.namespace.clone(), account.to_owned(), review.captures(options))
 }
 
+/// The requested sidecar, without a dry run. If the API server refuses it, the creator's retry finds the checks' result in the
+/// cache. `None` if no sidecar can be built, or a dry run has refused it.
+fn unchecked_sidecar(
+    review: &PodReview,
+    state: &NamespaceState,
+    error: &ReviewError,
+) -> Option<AdmissionOutcome> {
+    let options =
+        review.inject_options(state).ok().filter(|_| !matches!(error, ReviewError::PodRefused(_)))?;
+    outcome(review, &options, &InjectionVerdict::Requested)
+}
+
+/// The outcome for a pod that can have no sidecar, such as one with `hostNetwork`; `None` for any other pod.
+fn unsupported_pod(review: &PodReview, metadata: NamespaceMetadata) -> Option<AdmissionOutcome> {
+    let state = NamespaceState { metadata, ..NamespaceState::default() };
+    review.inject_options(&state).err().filter(|outcome| !outcome.changes.is_empty())
+}
+
 /// Builds the admission outcome; `None` if the sidecar needs the Service ranges and they are not known yet.
 fn outcome(
     review: &PodReview,
@@ -307,63 +364,4 @@ fn outcome(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::tests::settings;
-    use http::{Method, Request, Response};
-    use kube::client::Body;
-    use sealane_core::labels::{INJECT_LABEL, STATUS_ANNOTATION};
-    use serde_json::json;
-    use std::convert::Infallible;
-
-    /// An injector whose API server admits every pod, and takes five seconds for each request.
-    fn injector(fails_open: bool) -> Arc<SidecarInjector> {
-        let service = tower::service_fn(async |request: Request<Body>| {
-            tokio::time::sleep(Duration::from_secs(5)).await;
-            let body = if request.method() == Method::POST {
-                request.into_body().collect_bytes().await.unwrap().to_vec()
-            } else {
-                json!({"metadata": {}, "items": [{"metadata": {"name": "shop"}}]}).to_string().into_bytes()
-            };
-            Ok::<_, Infallible>(Response::new(Body::from(body)))
-        });
-        let ranges = watch::channel(vec!["10.96.0.0/12".parse().unwrap()]).1;
-        let client = kube::Client::new(service, "default");
-        SidecarInjector::new(client, settings("east"), Arc::default(), ranges, watch::channel(fails_open).1)
-    }
-
-    async fn status(
-        injector: &Arc<SidecarInjector>,
-        annotations: Value,
-        is_dry_run: bool,
-    ) -> Result<Value, String> {
-        let pod = json!({"metadata": {"labels": {INJECT_LABEL: "enabled"}, "annotations": annotations},
-            "spec": {"containers": [{"name": "app"}]}});
-        let start = Instant::now();
-        let outcome =
-            injector.decide("shop", pod.clone(), is_dry_run).await.map_err(|error| error.to_string())?;
-        assert!(start.elapsed() < Duration::from_secs(3));
-        Ok(patch::apply(&pod, &outcome.changes)?["metadata"]["annotations"][STATUS_ANNOTATION].clone())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn with_a_slow_api_server_the_first_pod_gets_a_status_and_later_pods_get_sidecars() {
-        let late = "the API server did not answer a dry run in time";
-        let warning = json!(format!("not injected: {late}; replace the pod"));
-        for (fails_open, first) in [(true, Ok(warning)), (false, Err(late.to_owned()))] {
-            let injector = injector(fails_open);
-            assert_eq!(status(&injector, json!({}), false).await, first);
-            tokio::time::sleep(CHECK_TIMEOUT).await;
-            assert_eq!(status(&injector, json!({}), false).await, Ok(json!("injected")));
-            tokio::time::sleep(CACHE_TTL * 2).await;
-            assert_eq!(status(&injector, json!({}), false).await, first);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_dry_run_annotation_exempts_only_dry_runs() {
-        let (injector, marked) = (injector(false), json!({DRY_RUN_ANNOTATION: "true"}));
-        assert_eq!(status(&injector, marked.clone(), true).await, Ok(Value::Null));
-        assert!(status(&injector, marked, false).await.is_err());
-    }
-}
+mod tests;

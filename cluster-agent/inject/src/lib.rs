@@ -5,9 +5,9 @@
 //! contains an injected sidecar. The injector drives these steps with dry runs against the API server. The crate also has
 //! the HTTPS server, the reconciler for the webhook's CA bundle, and the list of namespaces that need the cluster's roots.
 //!
-//! Invariant: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted unchanged, with the
-//! reason in an annotation, unless it asks for the identity header: then it is denied. Any other pod is rejected only with
-//! the `failurePolicy` `Fail`, and only while the agent cannot decide.
+//! Invariant: a pod that cannot have a sidecar is admitted unchanged, with the reason in an annotation, unless it asks for the
+//! identity header: then it is denied. Any other pod is rejected only while the agent cannot decide, and only if an enforced
+//! policy selects it or the `failurePolicy` is `Fail`.
 
 mod dry_run;
 mod egress;
@@ -22,6 +22,7 @@ mod options;
 mod patch;
 mod plan;
 pub mod preview;
+mod proxy_requirement;
 mod reinvocation;
 mod resources;
 mod server;
@@ -44,6 +45,7 @@ use sealane_agent_identity::workload::audience;
 use sealane_agent_k8s::AgentEventRecorder;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_source::SourceSyncState;
 use sealane_core::name::{DnsName, NameError, Namespace, TrustDomain};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::net::ports::{
@@ -120,6 +122,8 @@ pub struct InjectionWebhook {
     pub recorder: Option<AgentEventRecorder>,
     /// The agent's index of the cluster's objects, with the AccessPolicies that apply to new pods.
     pub index: Arc<RwLock<ClusterIndex>>,
+    /// Whether the index is complete.
+    pub sync_state: watch::Receiver<SourceSyncState>,
     /// The agents' namespace.
     pub namespace: Namespace,
     /// The address at which proxies reach the agents, as HOST:PORT.
@@ -182,6 +186,7 @@ impl InjectionWebhook {
             self.client.clone(),
             settings,
             self.index,
+            self.sync_state,
             self.ranges,
             fails_open.subscribe(),
         );

@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 const WEBHOOK_CONFIGURATION_NAME: &str = "sealane-injection";
 /// The name of the one for the label `sealane.dev/mesh`. An older chart neither creates it nor lets the agent read it.
 const MESH_CONFIGURATION_NAME: &str = "sealane-mesh";
+/// How the names of the chart's admission policies begin that deny a pod which needs a proxy and has missed the webhook.
+const REQUIRE_PROXY_POLICY_PREFIX: &str = "sealane-require-proxy-";
 /// The name of the Service through which the API server reaches the webhook.
 pub(super) const WEBHOOK_SERVICE_NAME: &str = "sealane-webhook";
 
@@ -203,8 +205,8 @@ async fn check_reachability(client: &Client) -> Option<String> {
     reachability_problem(made.map_err(|error| describe_api_error(&error)))
 }
 
-/// Returns a warning if the dry run shows that the webhook is unreachable: the pod was admitted without it, or the webhook
-/// call failed. Other errors are inconclusive.
+/// Returns a warning if the dry run shows that the webhook is unreachable: the pod was admitted or denied without it, or the
+/// webhook call failed. Other errors are inconclusive.
 fn reachability_problem(made: Result<DynamicObject, String>) -> Option<String> {
     let why = match made {
         Ok(pod) if pod.metadata.annotations.iter().flatten().any(|(name, _)| name == STATUS_ANNOTATION) => {
@@ -212,6 +214,9 @@ fn reachability_problem(made: Result<DynamicObject, String>) -> Option<String> {
         }
         Ok(_) => "it admitted a pod without calling the webhook".to_owned(),
         Err(error) if error.contains("failed calling webhook") => error,
+        Err(error) if error.contains(REQUIRE_PROXY_POLICY_PREFIX) => {
+            "it checked a pod without calling the webhook".to_owned()
+        }
         Err(_) => return None,
     };
     Some(format!(
@@ -334,5 +339,9 @@ mod tests {
         );
         let refused = reachability_problem(Err("failed calling webhook \"x\": refused".to_owned()));
         assert!(refused.unwrap().contains("(failed calling webhook"));
+        let denied = "ValidatingAdmissionPolicy 'sealane-require-proxy-access' denied request";
+        assert!(
+            reachability_problem(Err(denied.to_owned())).unwrap().contains("without calling the webhook")
+        );
     }
 }

@@ -4,6 +4,8 @@
 mod admission;
 #[path = "inject/check_mesh.rs"]
 mod check_mesh;
+#[path = "inject/require_proxy.rs"]
+mod require_proxy;
 
 use super::member::MemberCluster;
 use super::rbac::{AGENT, grant};
@@ -66,6 +68,11 @@ fn added(changes: &Value) -> (Vec<&str>, String) {
     (containers.filter_map(|container| container["name"].as_str()).collect(), status.unwrap_or_default())
 }
 
+fn is_for_injection(object: &Value) -> bool {
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    admission::CONFIGURATIONS.contains(&name) || name.starts_with(require_proxy::NAME_PREFIX)
+}
+
 #[test]
 fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
     let name = "a_pod_gets_the_sidecar_that_its_namespace_allows";
@@ -80,10 +87,8 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         admission::prepare(&east.plane).await?;
         grant(&east.plane).await?;
         let rendered = objects(&render("sealane-cluster", None, &[RELEASE, "injection.enabled=true"])?)?;
-        let is_ours =
-            |object: &Value| admission::CONFIGURATIONS.iter().any(|name| object["metadata"]["name"] == *name);
-        let ours: Vec<Value> = rendered.into_iter().filter(is_ours).collect();
-        ensure!(ours.len() == 8, "there are {ours:?}");
+        let ours: Vec<Value> = rendered.into_iter().filter(is_for_injection).collect();
+        ensure!(ours.len() == 14, "there are {ours:?}");
         let fail_open = ours.iter().filter(|object| object["webhooks"][0]["failurePolicy"] == "Ignore");
         ensure!(fail_open.count() == 2, "the default failure policy is not Ignore");
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": ours}).to_string()).await?;
@@ -152,7 +157,8 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
             }
         })
         .await?;
-        admission::status_names_unprotected_pods(&federation).await
+        admission::status_names_unprotected_pods(&federation).await?;
+        require_proxy::only_pods_of_enforced_policies_need_the_webhook(&east.plane).await
     });
 }
 

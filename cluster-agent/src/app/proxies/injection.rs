@@ -44,6 +44,7 @@ impl Proxies {
             client: client.clone(),
             recorder: platform.event_recorder(),
             index: source.index.clone(),
+            sync_state: source.status.sync_state(),
             namespace: own,
             agent: agent.address_for_pods(),
             trust_domain: agent.own.trust_domain.clone(),
