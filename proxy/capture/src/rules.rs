@@ -191,11 +191,11 @@ impl NftFamily {
         }
     }
 
-    fn link_local(self) -> (IpAddr, u8) {
-        match self {
-            NftFamily::V4 => (Ipv4Addr::new(169, 254, 0, 0).into(), 16),
-            NftFamily::V6 => (Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0).into(), 10),
-        }
+    /// The link-local ranges, where clouds have their metadata and credential services. For IPv6, AWS has them in fd00:ec2::/32.
+    fn link_local(self) -> impl Iterator<Item = Cidr> {
+        let ranges = ["169.254.0.0/16", "fe80::/10", "fd00:ec2::/32"].into_iter();
+        let ranges = ranges.map(|range| range.parse::<Cidr>().expect("the constants are valid"));
+        ranges.filter(move |range| NftFamily::of(range.network()) == self)
     }
 
     fn loopback(self) -> (IpAddr, u8) {
@@ -302,13 +302,19 @@ impl CaptureRules<'_> {
             rules
                 .push([match_range(family, from.ip(), 32), match_port(from.port()), redirect(port)].concat());
         }
+        rules.extend(self.tcp_dns_rules(family));
         let of_family = |ranges: &[Cidr]| -> Vec<(IpAddr, u8)> {
             let all = ranges.iter().map(|range| (range.network(), range.bits()));
             all.filter(|(network, _)| NftFamily::of(*network) == family).collect()
         };
         let api_server = self.api_server.filter(|address| NftFamily::of(*address) == family);
         let excluded = std::iter::once(family.loopback())
-            .chain(self.all_outbound.map(|_| family.link_local()))
+            .chain(
+                family
+                    .link_local()
+                    .filter(|_| self.all_outbound.is_some())
+                    .map(|it| (it.network(), it.bits())),
+            )
             .chain(api_server.map(|address| (address, if address.is_ipv4() { 32 } else { 128 })))
             .chain(of_family(self.excluded_ranges));
         for (network, bits) in excluded {
@@ -592,6 +598,28 @@ mod tests {
             all.messages().iter().map(|message| message.family).collect::<BTreeSet<u8>>()
         };
         assert_eq!([false, true].map(families), [BTreeSet::from([2]), BTreeSet::from([2, 10])]);
+    }
+
+    #[test]
+    fn the_link_local_ranges_of_both_families_are_exempt_except_for_captured_dns() {
+        for (family, network, bits, nameserver) in [
+            (NftFamily::V4, "169.254.0.0", 16, "169.254.20.10:53"),
+            (NftFamily::V6, "fd00:ec2::", 32, "[fd00:ec2::253]:53"),
+        ] {
+            let nameserver: SocketAddr = nameserver.parse().unwrap();
+            let dns = vec![DnsRedirect { nameserver, listener: (family.loopback().0, 15_001).into() }];
+            let (all_outbound, udp) =
+                (Some(AllOutbound { has_ipv6: true }), UdpRules { dns, reject_outside: Some(Vec::new()) });
+            let all = CaptureRules { all_outbound, udp, ..rules(&[], &[], &[]) };
+            let exempt = |verdict| {
+                [match_range(family, network.parse().unwrap(), bits), vec![decide(verdict)]].concat()
+            };
+            let queries =
+                [match_range(family, nameserver.ip(), 128), match_port(53), redirect(15_001)].concat();
+            let position = |rule| all.outbound(family).iter().position(|it| *it == rule).unwrap();
+            assert!(position(queries) < position(exempt(VERDICT_RETURN)));
+            assert!(all.udp_reject_rules(family).unwrap().contains(&exempt(VERDICT_ACCEPT)));
+        }
     }
 
     #[test]

@@ -50,6 +50,20 @@ impl CaptureRules<'_> {
         self.dns_redirects(family).filter(|dns| self.captures_nameserver(dns.nameserver)).map(rule).collect()
     }
 
+    /// Rules that capture DNS over TCP to a link-local nameserver, such as NodeLocal DNSCache. The general rules capture all others.
+    pub(super) fn tcp_dns_rules(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
+        let is_link_local = |address| family.link_local().any(|range| range.contains(address));
+        let nameservers = self.dns_redirects(family).map(|dns| dns.nameserver);
+        nameservers
+            .filter(|to| {
+                self.all_outbound.is_some() && is_link_local(to.ip()) && self.captures_nameserver(*to)
+            })
+            .map(|to| {
+                [match_range(family, to.ip(), 128), match_port(to.port()), redirect(self.port)].concat()
+            })
+            .collect()
+    }
+
     /// Rules that give the proxy's queries their own conntrack zone. Otherwise an application's query that reuses the source port
     /// of one would match its entry, and skip the redirect. Replies stay in the default zone, and so need no rule.
     pub(super) fn dns_zone_rules(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
@@ -104,7 +118,9 @@ impl CaptureRules<'_> {
             match_port(DNS_PORT),
         ];
         allowed.extend(
-            [family.loopback(), family.link_local()]
+            [family.loopback()]
+                .into_iter()
+                .chain(family.link_local().map(|it| (it.network(), it.bits())))
                 .map(|(network, bits)| match_range(family, network, bits)),
         );
         allowed.extend(self.excluded_ports.iter().map(|port| match_port(port.get())));
