@@ -155,7 +155,7 @@ impl<'a> CallCollector<'a> {
                 ObservedCall::Inbound { service, .. } => {
                     by_service.entry(service.as_ref()).or_default().push(record)
                 }
-                ObservedCall::Outside(_) => by_service.entry(None).or_default().push(record),
+                ObservedCall::Outside(..) => by_service.entry(None).or_default().push(record),
                 ObservedCall::Import { identity, service, port } if self.selects(&service.namespace) => {
                     let (identity, service) = (identity.to_string(), service.to_string());
                     self.answer.imports.push(ImportCall {
@@ -244,11 +244,14 @@ fn seen_call(record: &CallRecord) -> Option<SeenCall> {
     let (peer, port) = match &record.call {
         ObservedCall::Import { .. } => return None,
         ObservedCall::Inbound { service, port, caller } => (inbound_peer(caller, service.as_ref()), *port),
-        ObservedCall::Outside(to) => {
+        ObservedCall::Outside(to, caveat) => {
             let address =
                 if let OutsideHost::Address(address) = to.host { Some(address) } else { record.address };
-            let is_tcp = to.protocol == OutsideProtocol::Tcp;
-            (Peer::Outside(OutsidePeer { host: to.host.to_string(), address, is_tcp, via: None }), to.port)
+            let (is_tcp, caveat) = (to.protocol == OutsideProtocol::Tcp, caveat.map(Into::into));
+            (
+                Peer::Outside(OutsidePeer { host: to.host.to_string(), address, is_tcp, caveat, via: None }),
+                to.port,
+            )
         }
     };
     Some(SeenCall { peer, port, last_ms: record.last_seen.0, failover: None })

@@ -2,6 +2,8 @@
 
 use crate::Freshness;
 use crate::access::AccessVerdict;
+use sealane_core::diagnostics::observed::NameCaveat;
+use sealane_route::egress::{HostName, ObservedHost};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -198,10 +200,54 @@ pub struct OutsidePeer {
     pub host: String,
     /// The last dialled address.
     pub address: Option<IpAddr>,
-    /// Whether the client sent no name.
+    /// Whether a rule cannot use a name that the client sends.
     pub is_tcp: bool,
+    /// Why the name is not known to have the address. Agents of 0.4 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caveat: Option<PeerCaveat>,
     /// The exit that the present policies choose.
     pub via: Option<ExitChoice>,
+}
+
+impl OutsidePeer {
+    /// The destination of a call to a port of this peer.
+    #[must_use]
+    pub fn at(&self, port: u16) -> ObservedHost {
+        let caveat = self.caveat.map(|caveat| match caveat {
+            PeerCaveat::OtherAddresses => NameCaveat::OtherAddresses,
+            PeerCaveat::EncryptedClientHello => NameCaveat::EncryptedClientHello,
+            PeerCaveat::LookupFailed => NameCaveat::LookupFailed,
+        });
+        ObservedHost {
+            name: HostName::parse(&self.host),
+            address: self.address,
+            port,
+            is_tcp: self.is_tcp,
+            caveat,
+        }
+    }
+}
+
+/// A [`NameCaveat`] in JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PeerCaveat {
+    /// The name resolved to other addresses.
+    OtherAddresses,
+    /// The name may be the public name of Encrypted Client Hello.
+    EncryptedClientHello,
+    /// The nameservers failed.
+    LookupFailed,
+}
+
+impl From<NameCaveat> for PeerCaveat {
+    fn from(caveat: NameCaveat) -> Self {
+        match caveat {
+            NameCaveat::OtherAddresses => PeerCaveat::OtherAddresses,
+            NameCaveat::EncryptedClientHello => PeerCaveat::EncryptedClientHello,
+            NameCaveat::LookupFailed => PeerCaveat::LookupFailed,
+        }
+    }
 }
 
 /// The `via` of an egress rule.

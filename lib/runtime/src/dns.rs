@@ -9,7 +9,7 @@ mod response;
 mod tests;
 pub mod transport;
 
-pub use client::{DnsClient, ResolveError};
+pub use client::{DnsClient, ResolveError, ResponseObserver};
 pub use response::DnsResponse;
 
 use crate::env::env_var;

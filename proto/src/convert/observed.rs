@@ -8,7 +8,7 @@ use super::summary::text;
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use sealane_core::diagnostics::observed::{
-    CallRecord, CallReport, MAX_REPORTED_CALLS, ObservedCall, ObservedCaller,
+    CallRecord, CallReport, MAX_REPORTED_CALLS, NameCaveat, ObservedCall, ObservedCaller,
 };
 use sealane_core::diagnostics::outside::{
     EgressVerdict, MAX_OUTSIDE_EDGES, OutsideCounts, OutsideDestination, OutsideEdge, OutsideHost,
@@ -18,6 +18,7 @@ use sealane_core::time::Millis;
 use wire::call_record::Kind;
 
 wire_enum!(OutsideProtocol, wire::OutsideProtocol, [Tls, Http, Tcp]);
+wire_enum!(NameCaveat, wire::NameCaveat, [OtherAddresses, EncryptedClientHello, LookupFailed]);
 wire_enum!(EgressVerdict, wire::EgressVerdict, [Refused, Audited, Allowed]);
 
 impl Wire for OutsideDestination {
@@ -166,13 +167,15 @@ impl Wire for CallRecord {
                 service: Some(service.to_wire()),
                 port: (*port).into(),
             }),
-            ObservedCall::Outside(destination) => Kind::Outside(destination.to_wire()),
+            ObservedCall::Outside(destination, _) => Kind::Outside(destination.to_wire()),
         };
+        let caveat = if let ObservedCall::Outside(_, caveat) = self.call { caveat } else { None };
         wire::CallRecord {
             kind: Some(kind),
             address: self.address.map(address_bytes),
             first_seen_ms: self.first_seen.0,
             last_seen_ms: self.last_seen.0,
+            caveat: caveat.map_or(0, WireEnum::to_number),
         }
     }
 
@@ -188,7 +191,11 @@ impl Wire for CallRecord {
                 service: required(call.service, "import.service")?,
                 port: port(call.port, "import.port")?,
             },
-            Kind::Outside(destination) => ObservedCall::Outside(inner(destination, "outside")?),
+            // A caveat of a newer version must not invalidate the whole list.
+            Kind::Outside(destination) => ObservedCall::Outside(
+                inner(destination, "outside")?,
+                NameCaveat::from_number(m.caveat, "caveat").ok(),
+            ),
         };
         Ok(CallRecord {
             call,

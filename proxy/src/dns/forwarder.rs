@@ -3,15 +3,17 @@
 //! Invariants: no query or response is changed, cached or refused. The proxy knows an address before the application does.
 
 use super::Resolver;
+use crate::io::byte_count::ByteCounters;
 use sealane_capture::dns_redirect::DnsRedirect;
-use sealane_runtime::dns::DnsResponse;
 use sealane_runtime::dns::transport::{MAX_DATAGRAM_BYTES, forward_udp, udp_socket};
+use sealane_runtime::dns::{DnsResponse, ResponseObserver};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::UdpSocket;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -71,17 +73,46 @@ pub(super) async fn serve(resolver: Arc<Resolver>, socket: UdpSocket, nameserver
     }
 }
 
-/// Records the addresses for the name in the question, also without a search domain. The targets of its aliases get none: the
-/// owner of a zone can name any target.
+/// Forwards DNS over TCP until the nameserver closes the connection. It buffers one response, of at most 64 KiB.
+pub(crate) async fn forward_tcp(
+    resolver: &Resolver,
+    client: &mut TcpStream,
+    nameserver: &mut TcpStream,
+    traffic: &ByteCounters,
+) -> io::Result<()> {
+    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+        (client.split(), nameserver.split());
+    let queries = async {
+        let mut buffer = [0; 512];
+        while let length @ 1.. = from_client.read(&mut buffer).await? {
+            to_server.write_all(&buffer[..length]).await?;
+            traffic.sent(length);
+        }
+        to_server.shutdown().await?;
+        std::future::pending::<io::Result<()>>().await
+    };
+    let responses = async {
+        loop {
+            let length = match from_server.read_u16().await {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return io::Result::Ok(()),
+                length => length?,
+            };
+            let mut message = length.to_be_bytes().to_vec();
+            message.resize(2 + usize::from(length), 0);
+            from_server.read_exact(&mut message[2..]).await?;
+            learn(resolver, &message[2..]);
+            to_client.write_all(&message).await?;
+            traffic.received(message.len());
+        }
+    };
+    tokio::select! {
+        result = queries => result,
+        result = responses => result,
+    }
+}
+
 fn learn(resolver: &Resolver, response: &[u8]) {
-    let Some(response) = DnsResponse::decode(response) else { return };
-    let [question] = &response.queries[..] else { return };
-    let (name, addresses) = (question.name.to_ascii().to_ascii_lowercase(), response.addresses());
-    let name = name.trim_end_matches('.');
-    let search = resolver.conf.search.iter();
-    for name in
-        search.filter_map(|domain| name.strip_suffix(domain.as_str())?.strip_suffix('.')).chain([name])
-    {
-        resolver.known.insert(name, &addresses);
+    if let Some(response) = DnsResponse::decode(response) {
+        resolver.known.observe(&response);
     }
 }

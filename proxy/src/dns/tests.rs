@@ -5,10 +5,11 @@ use super::*;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::CNAME;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use sealane_route::egress::AnsweredName;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{advance, timeout};
 
 const V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
@@ -25,10 +26,23 @@ impl Resolver {
         let added = addresses.iter().map(|address| (host(name), *address));
         self.hosts.store(Arc::new(self.hosts.load().iter().cloned().chain(added).collect()));
     }
+
+    /// Resolves a name as the application does. The proxy sees the answer only if the query is captured.
+    pub(crate) async fn look_up_as_pod(&self, name: &str, is_captured: bool) -> Vec<IpAddr> {
+        let mut client = DnsClient::new(None);
+        if is_captured {
+            client = client.with_observer(Arc::<KnownAddresses>::clone(&self.known));
+        }
+        client.look_up(&self.conf, name).await.unwrap()
+    }
 }
 
 fn host(name: &str) -> HostName {
     HostName::parse(name).unwrap()
+}
+
+fn answered(name: &str) -> AnsweredName {
+    AnsweredName { name: host(name), external_name: None, cnames: Vec::new() }
 }
 
 fn ip(last: u8) -> IpAddr {
@@ -120,7 +134,7 @@ async fn names_resolve_as_in_the_pod() {
             "{name}"
         );
     }
-    assert_eq!(resolver.names_of(V6.into()), ["db.corp", "large", "db"].map(host));
+    assert_eq!(resolver.names_of(V6.into()), ["db.corp", "large.corp", "large", "db.corp", "db"].map(host));
 }
 
 #[test]
@@ -175,6 +189,44 @@ async fn the_forwarder_learns_rotating_answers_only_from_the_nameserver() {
 }
 
 #[tokio::test]
+async fn a_captured_answer_over_tcp_is_learned_before_the_client_gets_it() {
+    let (nameserver, mut context) = (nameserver().await, crate::role::tests::context(Vec::new()));
+    let resolver = Arc::new(Resolver::new(&format!("nameserver {nameserver}"), "", None));
+    Arc::get_mut(&mut context).unwrap().resolver = Arc::clone(&resolver);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut app = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (captured, from) = listener.accept().await.unwrap();
+    tokio::spawn(crate::outbound::capture::handle_captured(context, captured, from, Some(nameserver)));
+    let (asked, mut received) = (query("large.corp."), Vec::new());
+    app.write_u16(asked.len().try_into().unwrap()).await.unwrap();
+    app.write_all(&asked).await.unwrap();
+    let length = app.read_u16().await.unwrap();
+    assert_eq!(resolver.names_of(ip(2)), [host("large.corp")]);
+    app.read_to_end(&mut received).await.unwrap();
+    assert_eq!((usize::from(length), response(&asked, ip(2)).to_vec().unwrap()), (received.len(), received));
+}
+
+#[tokio::test]
+async fn a_lookup_is_retried_after_servfail_and_then_uses_the_answers_that_the_pod_got() {
+    let udp = socket().await;
+    let resolver =
+        Resolver::new(&format!("nameserver {}\noptions no-aaaa", udp.local_addr().unwrap()), "", None);
+    tokio::spawn(async move {
+        for count in 0..u8::MAX {
+            let (query, from) = receive(&udp).await;
+            let mut message = response(&query, ip(1));
+            if count == 0 {
+                message.metadata.response_code = ResponseCode::ServFail;
+            }
+            udp.send_to(&message.to_vec().unwrap(), from).await.unwrap();
+        }
+    });
+    assert_eq!(resolver.resolve(&host("db.corp")).await, Ok([ip(1)].into()));
+    resolver.known.insert(answered("broken"), &[ip(7)]);
+    assert_eq!(resolver.resolve(&host("broken")).await, Ok([ip(7)].into()));
+}
+
+#[tokio::test]
 async fn the_newest_listener_gets_the_queries() {
     let old = forwarder::bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = old.local_addr().unwrap();
@@ -188,7 +240,7 @@ async fn the_newest_listener_gets_the_queries() {
 #[tokio::test(start_paused = true)]
 async fn an_address_in_use_survives_time_and_a_flood_of_names() {
     let known = KnownAddresses::default();
-    known.insert("db", &[ip(1), ip(2), ip(3)]);
+    known.insert(answered("db"), &[ip(1), ip(2), ip(3)]);
     for _ in 0..2 {
         advance(IDLE_TTL / 2).await;
         assert_eq!([1, 2].map(|last| known.names_of(ip(last)).len()), [1, 1]);
@@ -196,8 +248,8 @@ async fn an_address_in_use_survives_time_and_a_flood_of_names() {
     assert_eq!(known.names_of(ip(3)), []);
     for number in 0..MAX_PAIRS {
         advance(Duration::from_millis(1)).await;
-        known.insert(&format!("n{number}"), &[Ipv6Addr::from(number as u128).into(), ip(4)]);
-        assert_eq!(known.names_of(ip(1)), [host("db")]);
+        known.insert(answered(&format!("n{number}")), &[Ipv6Addr::from(number as u128).into(), ip(4)]);
+        assert_eq!(known.names_of(ip(1)), [Arc::new(answered("db"))]);
     }
     assert_eq!([2, 4].map(|last| known.names_of(ip(last)).len()), [0, MAX_NAMES_PER_ADDRESS]);
 }

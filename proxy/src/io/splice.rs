@@ -215,12 +215,24 @@ pub(crate) fn progress_observer(notify: impl FnOnce()) -> impl FnMut(&[u8]) {
 /// Fails when one side breaks, after its data has been forwarded. The caller drops both sockets.
 ///
 /// [`TcpStream::into_std`]: tokio::net::TcpStream::into_std
-pub(crate) async fn splice_bidirectional(
+pub(crate) fn splice_bidirectional(
     near: &TcpStream,
     far: &TcpStream,
     traffic: &ByteCounters,
     pipes: &PipePool,
     observer: impl FnMut(&[u8]) + Send,
+) -> impl Future<Output = io::Result<()>> {
+    splice_observed(near, far, traffic, pipes, observer, |_| ())
+}
+
+/// Like [`splice_bidirectional`], with an observer of the bytes from `far` too.
+pub(crate) async fn splice_observed(
+    near: &TcpStream,
+    far: &TcpStream,
+    traffic: &ByteCounters,
+    pipes: &PipePool,
+    observer: impl FnMut(&[u8]) + Send,
+    far_observer: impl FnMut(&[u8]) + Send,
 ) -> io::Result<()> {
     for socket in [near, far] {
         // Receive TCP urgent data inline, or the urgent byte would be lost.
@@ -242,7 +254,7 @@ pub(crate) async fn splice_bidirectional(
         traffic,
         CountDirection::Received,
         pipes,
-        |_| ()
+        far_observer
     )));
     half_close::run([SpliceHalf::new(near, sent), SpliceHalf::new(far, received)], traffic).await
 }

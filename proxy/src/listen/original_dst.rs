@@ -5,7 +5,7 @@ use crate::context::ProxyContext;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::poll_on_wake::until;
 use crate::io::relay::wait_client_reset;
-use crate::io::splice::splice_bidirectional;
+use crate::io::splice::splice_observed;
 use crate::io::tcp_stream::PooledBuffer;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
 use crate::tls::client::connect;
@@ -52,33 +52,48 @@ pub(crate) async fn forward_plain_with<F: Future<Output = io::Result<TcpStream>>
     connection: ConnectionGuard,
     dial: impl FnOnce() -> F,
 ) {
-    let result = splice_plain(context, stream, to, &connection, dial, |_| ()).await;
+    let result = match connect_far(&stream, to, &connection, dial, |_| ()).await {
+        Ok(far) => splice_plain(context, stream, far, &connection, |_| (), |_| ()).await,
+        Err(error) => {
+            drop(stream);
+            Err(error)
+        }
+    };
     record_end(connection, &result);
 }
 
-/// Dials and forwards, but leaves [`record_end`] to the caller. `observer` sees the client's first bytes, even if the dial fails.
-pub(crate) async fn splice_plain<F: Future<Output = io::Result<TcpStream>>>(
-    context: &ProxyContext,
-    stream: TcpStream,
+/// Dials for a client. If that fails, `observer` sees the client's first bytes, and the client is reset on drop.
+pub(crate) async fn connect_far<F: Future<Output = io::Result<TcpStream>>>(
+    stream: &TcpStream,
     to: SocketAddr,
     connection: &ConnectionGuard,
     dial: impl FnOnce() -> F,
-    mut observer: impl FnMut(&[u8]) + Send,
-) -> io::Result<()> {
+    observer: impl FnOnce(&[u8]),
+) -> io::Result<TcpStream> {
     connection.update(|info| {
         info.upstream = Some(to.to_string());
         info.route = Some(ConnectionPath::Direct);
     });
-    let far =
-        until(dial(), wait_client_reset(&stream)).await.map_err(io::Error::other)?.inspect_err(|_| {
-            reset_on_drop(&stream);
-            let mut buffer = PooledBuffer::take();
-            if let Ok(length) = (&*SockRef::from(&stream)).read(&mut buffer[..]) {
-                observer(&buffer[..length]);
-            }
-        })?;
+    until(dial(), wait_client_reset(stream)).await.map_err(io::Error::other)?.inspect_err(|_| {
+        reset_on_drop(stream);
+        let mut buffer = PooledBuffer::take();
+        if let Ok(length) = (&*SockRef::from(stream)).read(&mut buffer[..]) {
+            observer(&buffer[..length]);
+        }
+    })
+}
+
+/// Forwards, but leaves [`record_end`] to the caller. The observers see the first bytes of the client and of the far end.
+pub(crate) async fn splice_plain(
+    context: &ProxyContext,
+    stream: TcpStream,
+    far: TcpStream,
+    connection: &ConnectionGuard,
+    observer: impl FnMut(&[u8]) + Send,
+    far_observer: impl FnMut(&[u8]) + Send,
+) -> io::Result<()> {
     let (near, far) = (stream.into_std()?, far.into_std()?);
-    let passing = splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, observer);
+    let passing = splice_observed(&near, &far, connection.traffic(), &context.pipes, observer, far_observer);
     let result = until(passing, connection.or_revoked(std::future::pending())).await.unwrap_or_else(Err);
     for socket in [&near, &far] {
         // Both ends are applications: neither gets a reset after a graceful close.

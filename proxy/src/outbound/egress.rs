@@ -3,32 +3,41 @@
 //! Invariant: the proxy waits for a client's bytes only if an enforced policy needs their name, or has refused the connection. All
 //! other connections open at once, and their name is read from the bytes that pass.
 
+mod claim;
 pub(crate) mod decision;
 pub(crate) mod dial;
+mod fallback;
 mod http;
 mod report;
 mod sniff;
+#[cfg(test)]
+mod tests;
 
 use super::call::OutboundCall;
 use super::exit::ExitTarget;
 use super::proxy_opaque;
 use crate::connections::{ConnectionGuard, OutsideHandle, PolicyCheck, PolicyKind, PolicyWatch};
 use crate::context::ProxyContext;
+use crate::dns::forwarder::forward_tcp;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
-use crate::listen::original_dst::{connect_original, forward_plain_with, record_end, splice_plain};
+use crate::listen::original_dst::{
+    connect_far, connect_original, forward_plain_with, record_end, splice_plain,
+};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::session_metrics::GaugeGuard;
 use decision::{EgressCall, EgressError, OutsideRoute};
+use fallback::FallbackName;
 use sealane_http::ClientProtocol;
 use sealane_route::egress::Via;
-use sniff::{FirstBytes, SniffedName};
+use sniff::{FirstBytes, Sniffer};
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -62,6 +71,48 @@ pub(super) async fn serve(context: &Arc<ProxyContext>, client: TcpStream, from: 
     }
 }
 
+/// Serves a captured connection to one of the pod's nameservers. No policy applies, and the proxy learns from the answers.
+pub(super) async fn serve_dns(
+    context: &ProxyContext,
+    mut client: TcpStream,
+    from: SocketAddr,
+    to: SocketAddr,
+) {
+    let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
+    let result = match connect_far(&client, to, &connection, || connect_original(context, to), |_| ()).await {
+        Ok(mut nameserver) => {
+            forward_tcp(&context.resolver, &mut client, &mut nameserver, connection.traffic()).await
+        }
+        Err(error) => Err(error),
+    };
+    record_end(connection, &result);
+}
+
+/// Connects to the dialled address or its fallback, and forwards all bytes past the sniffer.
+async fn forward_sniffed(
+    context: &ProxyContext,
+    client: TcpStream,
+    to: SocketAddr,
+    connection: &ConnectionGuard,
+    sniffer: &Sniffer,
+) -> io::Result<()> {
+    let mut observer = sniffer.client_observer(&context.http_limits);
+    // Box the future, so that an open connection does not keep its memory.
+    let dial = || {
+        Box::pin(fallback::connect(context, to, FallbackName::Unread(&client), connect_original(context, to)))
+    };
+    let far = connect_far(&client, to, connection, dial, &mut observer).await?;
+    record_upstream(connection, &far, to);
+    splice_plain(context, client, far, connection, observer, sniffer.server_observer()).await
+}
+
+/// Corrects the recorded upstream after a fallback.
+fn record_upstream(connection: &ConnectionGuard, far: &TcpStream, recorded: SocketAddr) {
+    if let Some(reached) = far.peer_addr().ok().filter(|reached| *reached != recorded) {
+        connection.update(|info| info.upstream = Some(reached.to_string()));
+    }
+}
+
 impl EgressConnection<'_> {
     async fn enforce(mut self, mut client: TcpStream) {
         let context = self.context;
@@ -75,8 +126,9 @@ impl EgressConnection<'_> {
         let mut first_bytes = Vec::new();
         if let Some(limit) = self.name_timeout() {
             match timeout(limit, sniff::read(&mut client)).await {
-                Ok(Ok(FirstBytes { protocol: ClientProtocol::Opaque, bytes, server_name })) => {
-                    (first_bytes, self.call.claimed_name) = (bytes, server_name);
+                Ok(Ok(FirstBytes { protocol: ClientProtocol::Opaque, bytes, claim })) => {
+                    first_bytes = bytes;
+                    self.call.set_claim(context, claim).await;
                 }
                 Ok(Ok(request)) => return Box::pin(http::serve(self, client, request)).await,
                 // Even if the address is allowed, a later name might be one that must use an exit.
@@ -113,14 +165,12 @@ impl EgressConnection<'_> {
     async fn forward_unchanged(&mut self, client: TcpStream) {
         let (context, to) = (self.context, self.call.dialled);
         let connection = context.connections.begin(TrafficDirection::Passthrough, None, self.from);
-        let (sniffed, mut is_recorded) = (OnceLock::new(), false);
+        let (sniffer, mut is_recorded) = (Sniffer::default(), false);
         let Ok(result) = {
-            let observer = sniff::observer(&context.http_limits, &sniffed);
-            let connect = move || connect_original(context, to);
-            let mut forwarding = pin!(splice_plain(context, client, to, &connection, connect, observer));
+            let mut forwarding = pin!(forward_sniffed(context, client, to, &connection, &sniffer));
             // Only a poll of `forwarding` sets the name, so the name needs no wakeup of its own.
             let end_or_name = poll_fn(|cx| match forwarding.as_mut().poll(cx) {
-                Poll::Pending if sniffed.get().is_some() => Poll::Ready(None),
+                Poll::Pending if sniffer.claim().is_some() => Poll::Ready(None),
                 polled => polled.map(Some),
             });
             let ended = until(end_or_name, timeout(NAME_TIMEOUT, self.wait_refused_without_name())).await;
@@ -128,24 +178,44 @@ impl EgressConnection<'_> {
                 Ok(result)
             } else {
                 let monitoring = async {
-                    self.record_sniffed(sniffed.get(), &connection).await;
+                    self.record_sniffed(&sniffer, &connection).await;
                     is_recorded = true;
-                    self.apply_policy_changes(None, connection.outside_handle()).await
+                    self.monitor(&sniffer, &connection).await
                 };
                 until(forwarding, monitoring).await
             }
         };
         if !is_recorded {
-            self.record_sniffed(sniffed.get(), &connection).await;
+            self.record_sniffed(&sniffer, &connection).await;
+        } else if sniffer.is_opaque() {
+            self.call.is_opaque = true;
+            connection.outside_handle().update(self.call.allowed_report(context, None));
         }
         record_end(connection, &result);
     }
 
-    async fn record_sniffed(&mut self, sniffed: Option<&SniffedName>, connection: &ConnectionGuard) {
-        if let Some(SniffedName { name, protocol }) = sniffed {
-            (self.call.claimed_name, self.call.named_by) = (name.clone(), *protocol);
+    /// Applies policy changes, and corrects the report if the server's first bytes show that the protocol is opaque.
+    async fn monitor(&mut self, sniffer: &Sniffer, connection: &ConnectionGuard) -> Infallible {
+        let Ok(()) =
+            until(sniffer.wait_opaque(), self.apply_policy_changes(None, connection.outside_handle())).await;
+        self.call.is_opaque = true;
+        // The check updates the report, and replaces one that was cancelled.
+        let handle = connection.outside_handle();
+        if !(EgressCheck { context: self.context, call: &mut self.call, exit: None, handle: &handle })
+            .is_allowed()
+            .await
+        {
+            handle.revoke();
         }
+        self.apply_policy_changes(None, handle).await
+    }
+
+    async fn record_sniffed(&mut self, sniffer: &Sniffer, connection: &ConnectionGuard) {
         self.call.resolve_tcp_hosts(self.context).await;
+        if let Some(claim) = sniffer.claim() {
+            self.call.set_claim(self.context, claim.clone()).await;
+        }
+        self.call.is_opaque = sniffer.is_opaque();
         self.call.record(self.context, connection, None);
     }
 
@@ -160,9 +230,13 @@ impl EgressConnection<'_> {
         self.call.record(context, &connection, None);
         connection.traffic().sent(first_bytes.len());
         let (handle, to) = (connection.outside_handle(), addresses[0]);
-        let connect = move || async move {
-            let mut upstream = dial::connect_any(context, addresses).await?;
-            upstream.write_all(&first_bytes).await.map(|()| upstream)
+        let call = self.call.clone();
+        // Box the future, so that an open connection does not keep its memory.
+        let connect = move || {
+            Box::pin(async move {
+                let mut upstream = dial::connect_host(context, &call, addresses).await?;
+                upstream.write_all(&first_bytes).await.map(|()| upstream)
+            })
         };
         let forwarding = forward_plain_with(context, client, to, connection, connect);
         let Ok(()) = until(forwarding, self.apply_policy_changes(None, handle)).await;

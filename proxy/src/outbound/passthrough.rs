@@ -62,7 +62,10 @@ pub(super) async fn forward_or_reject(
         context.metrics.rejected(RejectReason::TooManyConnections);
         return reset_on_drop(&stream);
     }
-    if is_egress && !context.resolver.is_nameserver(to) {
+    if context.resolver.is_nameserver(to) {
+        return Box::pin(egress::serve_dns(&context, stream, from, to)).await;
+    }
+    if is_egress {
         // Box the future, so that connections inside the mesh do not need its memory.
         return Box::pin(egress::serve(&context, stream, from, to)).await;
     }

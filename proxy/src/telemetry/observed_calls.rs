@@ -12,7 +12,7 @@ use sealane_core::diagnostics::outside::{
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
-use sealane_route::egress::HostName;
+use sealane_route::egress::{ClaimLookup, ClaimSource, EgressDestination, HostName, ObservedHost};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
@@ -33,8 +33,10 @@ pub(crate) struct OutsideCall<'a> {
     pub(crate) claimed_name: Option<&'a HostName>,
     /// The names that DNS has resolved to the address. Without a claimed name, the first one is reported.
     pub(crate) dns_names: &'a [HostName],
-    /// The protocol that carried the claimed name.
-    pub(crate) protocol: OutsideProtocol,
+    pub(crate) source: ClaimSource,
+    /// See [`ClaimSource::Opaque`]. The counts keep the protocol of `source`.
+    pub(crate) is_opaque: bool,
+    pub(crate) lookup: ClaimLookup,
     pub(crate) verdict: EgressVerdict,
     /// What refuses or would refuse the connection. Empty if it is allowed.
     pub(crate) denied_by: String,
@@ -46,18 +48,29 @@ pub(crate) struct OutsideCall<'a> {
 #[derive(Debug, Clone)]
 pub(crate) struct OutsideTarget {
     edge: OutsideEdge,
+    /// It differs from the edge if no rule for the claimed name would allow the connection.
+    observed: ObservedCall,
     address: IpAddr,
 }
 
 impl From<OutsideCall<'_>> for OutsideTarget {
     fn from(call: OutsideCall<'_>) -> Self {
         let address = call.to.ip().to_canonical();
-        let name = call.claimed_name.or(call.dns_names.first());
-        let destination = OutsideDestination {
+        let OutsideCall { claimed_name, dns_names, .. } = call;
+        let to = EgressDestination { address: Some(address), port: call.to.port(), claimed_name, dns_names };
+        let describe = |name: Option<&HostName>, is_tcp: bool| OutsideDestination {
             host: name.map_or(OutsideHost::Address(address), |name| OutsideHost::Name(name.as_str().into())),
-            port: call.to.port(),
-            protocol: call.claimed_name.map_or(OutsideProtocol::Tcp, |_| call.protocol),
+            port: to.port,
+            protocol: match call.source {
+                ClaimSource::Tls | ClaimSource::TlsWithEch if !is_tcp => OutsideProtocol::Tls,
+                ClaimSource::Http if !is_tcp => OutsideProtocol::Http,
+                _ => OutsideProtocol::Tcp,
+            },
         };
+        let source = if call.is_opaque { ClaimSource::Opaque } else { call.source };
+        let host = ObservedHost::of(&to, source, call.lookup);
+        let observed = ObservedCall::Outside(describe(host.name.as_ref(), host.is_tcp), host.caveat);
+        let destination = describe(claimed_name.or(dns_names.first()), claimed_name.is_none());
         let edge = OutsideEdge {
             workload: String::new(),
             caller_service: None,
@@ -66,7 +79,7 @@ impl From<OutsideCall<'_>> for OutsideTarget {
             denied_by: truncate_text(&call.denied_by),
             via: call.via.cloned(),
         };
-        OutsideTarget { edge, address }
+        OutsideTarget { edge, observed, address }
     }
 }
 
@@ -147,16 +160,12 @@ impl CallBuffer {
         mut counts: OutsideCounts,
         has_data: bool,
     ) {
-        let OutsideTarget { edge, address } = target;
+        let OutsideTarget { edge, observed, address } = target;
         let sum = self.traffic.edges.get_mut(edge);
-        // A call with a claimed name is already queued if its edge has counts.
-        let must_queue =
-            if edge.destination.protocol == OutsideProtocol::Tcp { has_data } else { sum.is_none() };
         if edge.verdict == EgressVerdict::Refused {
             counts = OutsideCounts { connections: counts.connections, ..OutsideCounts::default() };
-        } else if must_queue {
-            let call = ObservedCall::Outside(edge.destination.clone());
-            self.outside.push(CallKey { call, pod_address: None }, Some(*address));
+        } else if has_data || edge.destination.protocol != OutsideProtocol::Tcp {
+            self.outside.push(CallKey { call: observed.clone(), pod_address: None }, Some(*address));
         }
         // Half of the room is reserved for the destinations that violate a policy.
         let limit = MAX_OUTSIDE_EDGES / if edge.verdict == EgressVerdict::Allowed { 2 } else { 1 };

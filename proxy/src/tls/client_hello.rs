@@ -18,6 +18,7 @@ const CLIENT_HELLO: u8 = 1;
 const EXTENSION_SERVER_NAME: u16 = 0;
 const EXTENSION_ALPN: u16 = 16;
 const EXTENSION_VERSIONS: u16 = 43;
+const EXTENSION_ECH: u16 = 0xfe0d;
 const TLS13: u16 = 0x0304;
 
 /// The relevant fields of a ClientHello.
@@ -29,6 +30,8 @@ pub(crate) struct ClientHello {
     pub(crate) alpn: Vec<Vec<u8>>,
     /// Whether the client offers TLS 1.3.
     pub(crate) tls13: bool,
+    /// Whether it has the extension for Encrypted Client Hello, with which `server_name` may be only a public name.
+    pub(crate) has_ech: bool,
 }
 
 impl ClientHello {
@@ -152,6 +155,7 @@ fn parse_body(body: &[u8]) -> Option<ClientHello> {
     let mut seen = Vec::new();
     while !extensions.0.is_empty() {
         let (kind, body) = (extensions.u16()?, extensions.vec16()?);
+        hello.has_ech |= kind == EXTENSION_ECH;
         if !matches!(kind, EXTENSION_SERVER_NAME | EXTENSION_ALPN | EXTENSION_VERSIONS) {
             continue;
         }

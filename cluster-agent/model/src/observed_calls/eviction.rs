@@ -43,10 +43,10 @@ impl ListSize {
                 Some(account.as_str())
             }
             ObservedCall::Import { service, .. } => Some(service.name.as_str()),
-            ObservedCall::Outside(OutsideDestination { host: OutsideHost::Name(name), .. }) => {
+            ObservedCall::Outside(OutsideDestination { host: OutsideHost::Name(name), .. }, _) => {
                 Some(name.as_str())
             }
-            ObservedCall::Inbound { .. } | ObservedCall::Outside(_) => None,
+            ObservedCall::Inbound { .. } | ObservedCall::Outside(..) => None,
         };
         ListSize {
             entries: 1,
@@ -75,7 +75,7 @@ fn kind_index(record: &CallRecord) -> usize {
     match record.call {
         ObservedCall::Inbound { .. } => 0,
         ObservedCall::Import { .. } => 1,
-        ObservedCall::Outside(_) => 2,
+        ObservedCall::Outside(..) => 2,
     }
 }
 

@@ -2,6 +2,7 @@ use super::*;
 use crate::catalog::testing::{endpoint, key, pod, slice};
 use crate::index::{ClusterIndex, IndexChange, IndexedObject};
 use sealane_core::diagnostics::observed::CallReport;
+use sealane_core::diagnostics::observed::NameCaveat;
 use sealane_core::diagnostics::outside::{OutsideDestination, OutsideHost, OutsideProtocol};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::PodKey;
@@ -31,7 +32,9 @@ fn import(path: &str) -> ObservedCall {
 
 fn host(number: usize, now: u64) -> CallRecord {
     let host = OutsideHost::Name(format!("h{number:06}.files.example").into());
-    let call = ObservedCall::Outside(OutsideDestination { host, port: 443, protocol: OutsideProtocol::Tls });
+    let caveat = (number % 2 == 1).then_some(NameCaveat::OtherAddresses);
+    let call =
+        ObservedCall::Outside(OutsideDestination { host, port: 443, protocol: OutsideProtocol::Tls }, caveat);
     CallRecord::new(call, "192.0.2.1".parse().ok(), Millis(now))
 }
 

@@ -54,7 +54,7 @@ impl ObservedWorkload {
         let service = match &record.call {
             ObservedCall::Inbound { service, .. } => service.as_ref()?,
             ObservedCall::Import { identity, .. } => return Self::of_identity(identity),
-            ObservedCall::Outside(_) => return None,
+            ObservedCall::Outside(..) => return None,
         };
         let endpoints = || index.slices_of(service).flat_map(|(_, slice)| &slice.endpoints);
         // If the endpoint has just been deleted, the caller uses another one now.
@@ -140,7 +140,7 @@ impl ObservedCalls {
                 ObservedCall::Import { identity, .. } if own.is_some() => {
                     identity.clone_from(&reporter.identity)
                 }
-                ObservedCall::Outside(_) => record.address = reported.address,
+                ObservedCall::Outside(..) => record.address = reported.address,
                 ObservedCall::Inbound { .. } | ObservedCall::Import { .. } => {}
             }
             self.record(&workload, record);

@@ -23,7 +23,8 @@ fn collected(max_age_ms: Option<u64>) -> ClusterCalls {
         identity: "spiffe://east.fed/ns/ops/sa/backup".parse().unwrap(),
         cluster: "east".parse().ok(),
     };
-    let outside = |host, port, protocol| ObservedCall::Outside(OutsideDestination { host, port, protocol });
+    let outside =
+        |host, port, protocol| ObservedCall::Outside(OutsideDestination { host, port, protocol }, None);
     let seen = [
         ObservedCall::Inbound { service: Some(key()), port: 8080, caller },
         ObservedCall::Inbound { service: None, port: 9090, caller: ObservedCaller::Plaintext },
@@ -74,6 +75,12 @@ fn assumed_policies_are_checked_as_if_enforced() {
         ("EgressPolicy", json!({"podSelector": {"matchLabels": {"app": "other"}}, "rules": []}), ""),
         ("EgressPolicy", json!({"rules": [{"addresses": ["192.0.2.0/24"]}]}), "Denied 443"),
         ("EgressPolicy", json!({"rules": hosts}), "Conditional 5432"),
+        // The observed name may be a CNAME for this host.
+        (
+            "EgressPolicy",
+            json!({"rules": [{"hosts": ["lb.example"], "ports": [443], "protocol": "TCP"}]}),
+            "Denied 5432, Conditional 443",
+        ),
     ] {
         assert_eq!(refused_ports(&index(), vec![policy(kind, &spec)]), expected, "{spec}");
     }

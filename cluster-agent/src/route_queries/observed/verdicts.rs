@@ -14,12 +14,9 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::text::name_list;
 use sealane_route::access::{AccessDecision, AccessTable, CallerIdentity, DenialCause, PolicyMode};
-use sealane_route::egress::{
-    EgressDenial, EgressDestination, EgressPath, EgressTable, HostName, is_host_local,
-};
+use sealane_route::egress::{EgressPath, EgressTable};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 const ACCESS_POLICY: &str = "AccessPolicy";
@@ -161,7 +158,7 @@ impl WorkloadPolicies {
         entry.enforced_policies = self.enforced_access();
         for call in &mut entry.calls {
             if let Peer::Outside(to) = &mut call.peer
-                && let Ok(EgressPath::Via(via)) = self.egress_path(to, call.port)
+                && let Ok(EgressPath::Via(via)) = self.egress.decide(&to.at(call.port).destination()).path
             {
                 let clusters = via.clusters.iter().map(ToString::to_string).collect();
                 to.via = Some(ExitChoice { service: via.service.to_string(), clusters });
@@ -211,38 +208,14 @@ impl WorkloadPolicies {
         })
     }
 
-    /// Assumes that the name belongs to the dialled address.
-    fn egress_path(&self, to: &OutsidePeer, port: u16) -> Result<EgressPath<'_>, EgressDenial<'_>> {
-        let name = HostName::parse(&to.host);
-        let claimed_name = name.as_ref().filter(|_| !to.is_tcp);
-        self.egress
-            .decide(&EgressDestination {
-                address: to.address,
-                port,
-                claimed_name,
-                dns_names: name.as_slice(),
-            })
-            .path
-    }
-
     fn egress_refusal(&self, to: &OutsidePeer, port: u16) -> Option<Refusal> {
-        let is_forbidden = |ip| is_host_local(ip) && !self.egress.allows_address(SocketAddr::new(ip, port));
-        let path = self.egress_path(to, port);
-        let (verdict, cause) = match path {
-            Ok(EgressPath::Dialled | EgressPath::Resolved) if to.address.is_some_and(is_forbidden) => {
-                (AccessVerdict::Denied, "only addresses can allow a loopback or link-local address")
-            }
-            Ok(_) => return None,
-            Err(_) if HostName::parse(&to.host).is_none() && self.egress.tcp_hosts(port).next().is_some() => {
-                (AccessVerdict::Conditional, "the address must belong to a host of a TCP rule")
-            }
-            Err(_) => (AccessVerdict::Denied, "no rule allows it"),
-        };
-        let policies = match path {
-            Ok(_) => self.egress.policies().map(|policy| policy.name.clone()).collect(),
-            Err(denial) => denial.policies.iter().map(|policy| policy.name.clone()).collect(),
-        };
-        Some(Refusal { verdict, kind: EGRESS_POLICY, policies, cause: cause.to_owned() })
+        let (cause, denial) = to.at(port).refusal(&self.egress)?;
+        Some(Refusal {
+            verdict: if cause.is_conditional() { AccessVerdict::Conditional } else { AccessVerdict::Denied },
+            kind: EGRESS_POLICY,
+            policies: denial.policies.iter().map(|policy| policy.name.clone()).collect(),
+            cause: cause.to_string(),
+        })
     }
 }
 

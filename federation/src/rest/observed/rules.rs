@@ -3,11 +3,11 @@
 //! Invariant: no name that a client or an agent sent becomes a wildcard, or makes a policy invalid.
 
 use super::names::caller_name;
-use sealane_api::observed_calls::{ExitChoice, Failover, OutsidePeer, Peer, SeenCall};
+use sealane_api::observed_calls::{ExitChoice, Failover, OutsidePeer, Peer, PeerCaveat, SeenCall};
 use sealane_core::identity::SpiffeId;
+use sealane_core::text::name_list;
 use sealane_core::time::Millis;
-use sealane_route::egress::{HostName, is_host_local};
-use sealane_route::hostname::HostPattern;
+use sealane_route::egress::RuleTarget;
 use sealane_trust::clock::rfc3339;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,38 +86,34 @@ pub(super) fn access_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum RuleDestination<'a> {
-    Host { name: HostName, is_tcp: bool, via: Option<&'a ExitChoice> },
-    Address(IpAddr),
+struct RuleDestination<'a> {
+    target: RuleTarget,
+    via: Option<&'a ExitChoice>,
 }
 
 impl<'a> RuleDestination<'a> {
-    /// The name if a rule can allow the destination by it, or else the address.
-    fn of(to: &'a OutsidePeer) -> Option<Self> {
-        let needs_address = to.via.is_none() && to.address.is_some_and(is_host_local);
-        match HostName::parse(&to.host)
-            .filter(|name| !needs_address && HostPattern::parse(name.as_str()).is_ok())
-        {
-            Some(name) => Some(RuleDestination::Host { name, is_tcp: to.is_tcp, via: to.via.as_ref() }),
-            None => to.address.map(|address| RuleDestination::Address(address.to_canonical())),
+    fn all_of(to: &'a OutsidePeer, port: u16) -> Vec<Self> {
+        let host = to.at(port);
+        match host.host_target().zip(to.via.as_ref()) {
+            Some((target, via)) => vec![RuleDestination { target, via: Some(via) }],
+            None => {
+                host.rule_targets().into_iter().map(|target| RuleDestination { target, via: None }).collect()
+            }
         }
     }
 
+    /// Uses only the forms that agents and proxies of 0.4 know.
     fn fields(&self) -> Value {
-        match self {
-            RuleDestination::Address(IpAddr::V4(address)) => json!({"addresses": [format!("{address}/32")]}),
-            RuleDestination::Address(IpAddr::V6(address)) => json!({"addresses": [format!("{address}/128")]}),
-            RuleDestination::Host { name, is_tcp, via } => {
-                let mut fields = json!({"hosts": [name.as_str()]});
-                if *is_tcp {
-                    fields["protocol"] = json!("TCP");
-                }
-                if let Some(via) = via {
-                    fields["via"] = json!(via);
-                }
-                fields
-            }
+        let mut fields = match &self.target {
+            RuleTarget::Address(IpAddr::V4(address)) => json!({"addresses": [format!("{address}/32")]}),
+            RuleTarget::Address(IpAddr::V6(address)) => json!({"addresses": [format!("{address}/128")]}),
+            RuleTarget::Host { name, is_tcp: false } => json!({"hosts": [name.as_str()]}),
+            RuleTarget::Host { name, is_tcp: true } => json!({"hosts": [name.as_str()], "protocol": "TCP"}),
+        };
+        if let Some(via) = self.via {
+            fields["via"] = json!(via);
         }
+        fields
     }
 }
 
@@ -125,9 +121,8 @@ impl<'a> RuleDestination<'a> {
 pub(super) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
     let mut destinations = BTreeMap::<_, BTreeMap<&str, Evidence<'_>>>::new();
     for call in calls {
-        if let Peer::Outside(to) = &call.peer
-            && let Some(destination) = RuleDestination::of(to)
-        {
+        let Peer::Outside(to) = &call.peer else { continue };
+        for destination in RuleDestination::all_of(to, call.port) {
             destinations.entry(destination).or_default().entry(&to.host).or_default().add(call);
         }
     }
@@ -137,6 +132,31 @@ pub(super) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
         with_ports(&SuggestedRule { evidence, fields: destination.fields() }, &ports)
     });
     rules.collect()
+}
+
+/// What a reviewer must know about the names that were not verified.
+pub(super) fn caveat_notes(calls: &[&SeenCall]) -> Vec<String> {
+    let mut hosts = BTreeMap::<_, BTreeSet<&str>>::new();
+    for call in calls {
+        if let Peer::Outside(OutsidePeer { host, caveat: Some(caveat), via: None, .. }) = &call.peer {
+            hosts.entry(*caveat).or_default().insert(host);
+        }
+    }
+    let notes = hosts.into_iter().map(|(caveat, hosts)| {
+        let hosts = name_list(hosts);
+        match caveat {
+            PeerCaveat::OtherAddresses => format!(
+                "{hosts} did not resolve to the dialled address, which therefore has a rule too: delete that rule if the host rotates its addresses"
+            ),
+            PeerCaveat::LookupFailed => format!(
+                "the proxy could not resolve {hosts}, so the dialled address has a rule too: delete that rule if the name resolves in the pod"
+            ),
+            PeerCaveat::EncryptedClientHello => format!(
+                "{hosts} may be the public name of Encrypted Client Hello (ECH), which allows every site behind it: list the true host with protocol: TCP instead"
+            ),
+        }
+    });
+    notes.collect()
 }
 
 fn with_ports(rule: &SuggestedRule, ports: &BTreeSet<u16>) -> Vec<SuggestedRule> {

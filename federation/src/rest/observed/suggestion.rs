@@ -1,7 +1,7 @@
 //! Groups a namespace's workloads into suggested policies, and writes them as YAML with comments. Pure.
 
 use super::names::{NAME_LABELS, application, selector};
-use super::rules::{MAX_LIST_ITEMS, SuggestedRule, access_rules, date, egress_rules};
+use super::rules::{MAX_LIST_ITEMS, SuggestedRule, access_rules, caveat_notes, date, egress_rules};
 use sealane_api::observed_calls::{CallCoverage, Peer, SeenCall, WorkloadCalls, WorkloadKind};
 use sealane_core::text::{name_list, one_line};
 use serde_json::{Value, json};
@@ -147,6 +147,9 @@ impl<'a> PolicyDrafts<'a> {
         }
         if egress.iter().any(|rule| rule.fields.get("addresses").is_some()) {
             note("if an address in its rules can change, replace it by the host's name with protocol: TCP");
+        }
+        for text in caveat_notes(&calls) {
+            note(&text);
         }
         let plaintext = calls.iter().filter_map(|call| match &call.peer {
             Peer::Plaintext(pod) => Some(pod.as_deref().unwrap_or("clients that are no pods")),

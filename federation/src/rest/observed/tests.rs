@@ -6,7 +6,8 @@ use super::*;
 use crate::rest::what_if::parse_documents;
 use sealane_api::access::AccessVerdict;
 use sealane_api::observed_calls::{
-    ClusterCalls, ImportCall, MtlsCaller, OutsidePeer, Peer, ServedPort, Workload, WorkloadKind,
+    CallCoverage, ClusterCalls, ImportCall, MtlsCaller, OutsidePeer, Peer, PeerCaveat, ServedPort, Workload,
+    WorkloadKind,
 };
 
 fn seen(peer: Peer, port: u16) -> SeenCall {
@@ -28,6 +29,7 @@ fn outside(host: &str) -> SeenCall {
             host: host.to_owned(),
             address: "192.0.2.1".parse().ok(),
             is_tcp: false,
+            caveat: None,
             via: None,
         }),
         443,
@@ -150,6 +152,24 @@ fn reported_text_cannot_widen_a_policy() {
     all.add("west", "west.fed".parse().unwrap(), Err(AgentError::Unanswered("\nkind: Secret".to_owned())));
     assert_eq!(suggested(&all, "east")[2..], [r#"- {addresses: ["192.0.2.1/32"], ports: [443]}"#]);
     assert!(all.coverage().incomplete);
+}
+
+#[test]
+fn an_unverified_name_gets_a_rule_for_its_address_and_a_warning() {
+    for (caveat, warning) in [
+        (PeerCaveat::OtherAddresses, "cdn.example did not resolve to the dialled address"),
+        (PeerCaveat::LookupFailed, "could not resolve cdn.example"),
+        (PeerCaveat::EncryptedClientHello, "cdn.example may be the public name of Encrypted Client Hello"),
+    ] {
+        let mut call = outside("cdn.example");
+        let Peer::Outside(to) = &mut call.peer else { unreachable!() };
+        to.caveat = Some(caveat);
+        let drafts = PolicyDrafts::new("shop", &[app("cart", 8080, vec![call])]);
+        let rules = serde_json::json!([{"hosts": ["cdn.example"], "ports": [443]}, {"addresses": ["192.0.2.1/32"], "ports": [443]}]);
+        assert_eq!(drafts.objects()[0]["spec"]["rules"], rules);
+        let yaml = drafts.yaml("east", &CallCoverage::default());
+        assert!(yaml.contains(warning), "{yaml}");
+    }
 }
 
 #[test]

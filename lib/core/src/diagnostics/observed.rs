@@ -52,7 +52,18 @@ pub enum ObservedCall {
         port: u16,
     },
     /// The workload called a destination outside the cluster.
-    Outside(OutsideDestination),
+    Outside(OutsideDestination, Option<NameCaveat>),
+}
+
+/// Why the name that a client sent is not known to have the address that it dialled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NameCaveat {
+    /// The name resolved to other addresses. Either the host rotates them, or the client did not get the address from this name.
+    OtherAddresses,
+    /// The same, in a ClientHello that may hide the true name by Encrypted Client Hello (ECH).
+    EncryptedClientHello,
+    /// The nameservers failed.
+    LookupFailed,
 }
 
 /// A call, and when it was seen.

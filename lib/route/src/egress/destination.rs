@@ -54,6 +54,31 @@ pub struct EgressDestination<'a> {
     pub dns_names: &'a [HostName],
 }
 
+/// How the name of a destination is tied to its address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostBinding<'a> {
+    /// The client claims this name, and DNS has resolved it to the address.
+    Claimed(&'a HostName),
+    /// The client claims this name, but DNS is not known to resolve it to the address.
+    Unverified(&'a HostName),
+    /// The client claims no name, and DNS has resolved this one to the address.
+    Resolved(&'a HostName),
+    /// No name is known.
+    Address,
+}
+
+impl<'a> EgressDestination<'a> {
+    /// Ties a name to the address.
+    #[must_use]
+    pub fn binding(&self) -> HostBinding<'a> {
+        match self.claimed_name {
+            Some(name) if self.dns_names.contains(name) => HostBinding::Claimed(name),
+            Some(name) => HostBinding::Unverified(name),
+            None => self.dns_names.first().map_or(HostBinding::Address, HostBinding::Resolved),
+        }
+    }
+}
+
 /// Whether an address leads to the host itself or to its link, where clouds have their metadata services. No name allows such an address.
 #[must_use]
 pub fn is_host_local(address: IpAddr) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a nameserver is asked only after those before it have failed. A later one may not know the cluster's names.
 
-use super::response::QueryOutcome;
+use super::response::{DnsResponse, QueryOutcome};
 use super::transport;
 use hickory_proto::op::Query;
 use hickory_proto::rr::{Name, RecordType};
@@ -10,7 +10,7 @@ use sealane_core::net::resolv_conf::ResolvConf;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -67,10 +67,17 @@ enum EarlyFailover {
     Forbidden,
 }
 
+/// Sees each response that a [`DnsClient`] accepts, before the lookup returns.
+pub trait ResponseObserver: std::fmt::Debug + Send + Sync {
+    /// Must not block.
+    fn observe(&self, response: &DnsResponse);
+}
+
 /// A DNS client without a cache.
 #[derive(Debug)]
 pub struct DnsClient {
     mark: Option<u32>,
+    observer: Option<Arc<dyn ResponseObserver>>,
     /// Since when each unresponsive nameserver has not responded.
     unresponsive: Mutex<BTreeMap<SocketAddr, Instant>>,
 }
@@ -79,7 +86,13 @@ impl DnsClient {
     /// `mark` sets the `SO_MARK` of the client's sockets.
     #[must_use]
     pub const fn new(mark: Option<u32>) -> Self {
-        DnsClient { mark, unresponsive: Mutex::new(BTreeMap::new()) }
+        DnsClient { mark, observer: None, unresponsive: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// Shows the responses to an observer.
+    #[must_use]
+    pub fn with_observer(self, observer: Arc<dyn ResponseObserver>) -> Self {
+        DnsClient { observer: Some(observer), ..self }
     }
 
     /// The addresses of the first name in the search order that has any, IPv4 first.
@@ -171,6 +184,9 @@ impl DnsClient {
             Box::pin(within(limit, async move {
                 let question = Query::query(name.clone(), kind);
                 let response = transport::exchange(conf, nameserver, self.mark, question).await;
+                if let (Ok(response), Some(observer)) = (&response, &self.observer) {
+                    observer.observe(response);
+                }
                 response.as_ref().map_or(QueryOutcome::Unreachable, QueryOutcome::of)
             }))
         };

@@ -1,13 +1,15 @@
 //! Decides what a nameserver's responses mean for a lookup.
 
 use hickory_proto::op::{Header, Metadata, Query, ResponseCode};
-use hickory_proto::rr::{RData, Record};
+use hickory_proto::rr::{Name, RData, Record};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
 /// The maximum number of addresses that are read from one response.
 const MAX_ADDRESSES: usize = 64;
+/// The maximum number of CNAME targets that [`DnsResponse::cnames`] returns. A chain may be a loop.
+const MAX_CNAMES: usize = 8;
 
 /// A response up to the end of its answer section. As in glibc, a defect in a later section does no harm.
 #[derive(Debug)]
@@ -28,6 +30,23 @@ impl DnsResponse {
         let queries = (0..counts.queries).map(|_| Query::read(decoder).ok()).collect::<Option<_>>()?;
         let answers = (0..counts.answers).map(|_| Record::read(decoder).ok()).collect::<Option<_>>()?;
         Some(DnsResponse { metadata, queries, answers, has_additionals: counts.additionals > 0 })
+    }
+
+    /// Whether the response code is NOERROR.
+    #[must_use]
+    pub fn is_success(&self) -> bool {
+        self.metadata.response_code == ResponseCode::NoError
+    }
+
+    /// The chain of CNAME targets that begins at the name in the question.
+    pub fn cnames(&self) -> impl Iterator<Item = &Name> {
+        let chain = std::iter::successors(self.queries.first().map(|query| &query.name), |&owner| {
+            self.answers.iter().find_map(|record| match &record.data {
+                RData::CNAME(target) if record.name == *owner => Some(&target.0),
+                _ => None,
+            })
+        });
+        chain.skip(1).take(MAX_CNAMES)
     }
 
     /// The addresses of the name in the question, and of its CNAME targets. Some forwarders add those of other names.

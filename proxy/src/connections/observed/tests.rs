@@ -1,8 +1,8 @@
 use super::*;
 use crate::telemetry::metrics::ConnectionResult;
 use sealane_core::diagnostics::observed::CallReport;
-use sealane_core::diagnostics::outside::{EgressVerdict, OutsideProtocol};
-use sealane_route::egress::HostName;
+use sealane_core::diagnostics::outside::EgressVerdict;
+use sealane_route::egress::{ClaimLookup, ClaimSource, HostName};
 use std::sync::Arc;
 
 const WEB: &str = "spiffe://east.test/ns/shop/sa/web";
@@ -28,7 +28,9 @@ fn outside(log: &Arc<ConnectionRegistry>, name: &str, verdict: EgressVerdict) ->
         to: "192.0.2.1:443".parse().unwrap(),
         claimed_name: HostName::parse(name).as_ref(),
         dns_names: &[],
-        protocol: OutsideProtocol::Tls,
+        source: ClaimSource::Tls,
+        is_opaque: false,
+        lookup: ClaimLookup::Skipped,
         verdict,
         denied_by: String::new(),
         via: None,

@@ -8,11 +8,12 @@ use crate::outbound::capture::{CaptureTarget, capture_target, local_target};
 use crate::outbound::exit::ExitTarget;
 use crate::outbound::passthrough::UnroutedReason;
 use futures::StreamExt;
-use sealane_core::diagnostics::outside::OutsideProtocol;
 use sealane_core::name::ServiceKey;
 use sealane_route::egress::{
-    EgressDenial, EgressDestination, EgressPath, EgressTable, HostName, Via, is_host_local,
+    ClaimLookup, ClaimSource, EgressDenial, EgressDestination, EgressPath, EgressTable, HostBinding,
+    HostName, Via, is_host_local,
 };
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// The most addresses of a name that one connection tries.
-const MAX_ADDRESSES: usize = 8;
+pub(super) const MAX_ADDRESSES: usize = 8;
 /// How many hosts of `protocol: TCP` rules one connection resolves at a time, and for how long in total.
 const MAX_CONCURRENT_QUERIES: usize = 16;
 const TCP_HOSTS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,10 +30,14 @@ const TCP_HOSTS_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub(crate) struct EgressCall {
     pub(crate) dialled: SocketAddr,
-    /// The TLS server name or the `Host`.
+    /// The TLS server name or the `Host`, or the target of the ExternalName Service that it names.
     pub(crate) claimed_name: Option<HostName>,
-    /// Where `claimed_name` comes from.
-    pub(super) named_by: OutsideProtocol,
+    /// Of an ExternalName Service's own name and its target, the one that is not `claimed_name`.
+    pub(super) other_name: Option<HostName>,
+    pub(super) source: ClaimSource,
+    /// Whether the server's first bytes have shown a protocol of [`ClaimSource::Opaque`].
+    pub(super) is_opaque: bool,
+    pub(super) lookup: ClaimLookup,
     /// The names of the dialled address. An open connection keeps them after DNS has changed.
     pub(super) dns_names: Vec<HostName>,
 }
@@ -58,6 +63,10 @@ pub(crate) enum EgressError {
     )]
     DeniedWithoutName { destination: SocketAddr, policies: String, name: HostName },
     #[error(
+        "{destination} is not allowed by {policies}: the client may hide the name {name} by Encrypted Client Hello (ECH). Use protocol: TCP in its rule"
+    )]
+    DeniedWithEch { destination: String, policies: String, name: HostName },
+    #[error(
         "{name} resolves to {address}, a loopback, link-local or cluster address that is not in the addresses of {policies}"
     )]
     InternalAddress { name: HostName, address: IpAddr, policies: String },
@@ -80,6 +89,7 @@ impl EgressError {
             self,
             Self::Denied { .. }
                 | Self::DeniedWithoutName { .. }
+                | Self::DeniedWithEch { .. }
                 | Self::InternalAddress { .. }
                 | Self::NoName
         )
@@ -108,7 +118,15 @@ impl EgressCall {
     pub(crate) fn new(context: &ProxyContext, dialled: SocketAddr) -> Self {
         let dns_names =
             if is_host_local(dialled.ip()) { Vec::new() } else { context.resolver.names_of(dialled.ip()) };
-        EgressCall { dialled, claimed_name: None, named_by: OutsideProtocol::Tls, dns_names }
+        EgressCall {
+            dialled,
+            claimed_name: None,
+            other_name: None,
+            source: ClaimSource::Tls,
+            is_opaque: false,
+            lookup: ClaimLookup::Skipped,
+            dns_names,
+        }
     }
 
     pub(crate) fn destination(&self) -> EgressDestination<'_> {
@@ -120,15 +138,17 @@ impl EgressCall {
         }
     }
 
-    /// Asks DNS which hosts of the port's `protocol: TCP` rules have the dialled address, unless one of them is known to.
+    /// Asks DNS which hosts of the port's `protocol: TCP` rules have the dialled address, unless one of them is known to. A
+    /// wildcard cannot be resolved, so it stands for the matching CNAME targets in the address's answers.
     pub(crate) async fn resolve_tcp_hosts(&mut self, context: &ProxyContext) {
         let (snapshot, address, port) = (context.current.load(), self.dialled.ip(), self.dialled.port());
         let is_known = self.dns_names.iter().any(|name| snapshot.egress.is_tcp_host(name, port));
         if is_known || is_host_local(address) {
             return;
         }
-        let hosts: Vec<_> =
-            snapshot.egress.tcp_hosts(port).filter_map(|host| HostName::parse(host.as_str())).collect();
+        let mut hosts: BTreeSet<_> = context.resolver.cnames_of(address).into_iter().collect();
+        hosts.retain(|name| snapshot.egress.is_tcp_host(name, port));
+        hosts.extend(snapshot.egress.tcp_hosts(port).filter_map(|host| HostName::parse(host.as_str())));
         if hosts.is_empty() {
             return;
         }
@@ -158,14 +178,7 @@ impl EgressCall {
         loop {
             let table = Arc::clone(&context.current.load().egress);
             let route = match table.decide(&self.destination()).path {
-                Err(denial) => Err(match self.unclaimed_allowed_name(&table) {
-                    Some(name) => EgressError::DeniedWithoutName {
-                        destination: self.dialled,
-                        policies: denial.to_string(),
-                        name: name.clone(),
-                    },
-                    None => self.denied(denial),
-                }),
+                Err(denial) => Err(self.explain_denial(&table, denial)),
                 Ok(EgressPath::Dialled) => Ok(OutsideRoute::Direct(vec![self.dialled])),
                 Ok(EgressPath::Resolved) => Box::pin(self.route_by_name(context, &table)).await,
                 Ok(EgressPath::Via(via)) => Box::pin(self.route_to_exit(context, &table, via)).await,
@@ -180,6 +193,7 @@ impl EgressCall {
     /// but cannot be resolved.
     pub(super) async fn is_still_allowed(&mut self, context: &ProxyContext, exit: Option<&Via>) -> bool {
         self.resolve_tcp_hosts(context).await;
+        self.choose_name(&context.current.load().egress);
         match self.route(context).await {
             Ok(OutsideRoute::Direct(_)) => true,
             Ok(OutsideRoute::Exit { via, .. }) => exit.is_some_and(|used| {
@@ -190,15 +204,26 @@ impl EgressCall {
         }
     }
 
-    /// If the client sent no name: a name of the dialled address with which it would have been allowed.
-    fn unclaimed_allowed_name(&self, table: &EgressTable) -> Option<&HostName> {
-        if self.claimed_name.is_some() {
-            return None;
-        }
-        self.dns_names.iter().find(|&name| {
+    /// Says so if the client has not shown a name of the dialled address with which it would have been allowed.
+    fn explain_denial(&self, table: &EgressTable, denial: EgressDenial<'_>) -> EgressError {
+        let allowed_name = self.dns_names.iter().find(|&name| {
             let named = EgressDestination { claimed_name: Some(name), ..self.destination() };
             table.decide(&named).path.is_ok()
-        })
+        });
+        let (Some(name), policies) = (allowed_name.cloned(), denial.to_string()) else {
+            return self.denied(denial);
+        };
+        match self.destination().binding() {
+            HostBinding::Resolved(_) => {
+                EgressError::DeniedWithoutName { destination: self.dialled, policies, name }
+            }
+            HostBinding::Unverified(_) | HostBinding::Claimed(_)
+                if self.source == ClaimSource::TlsWithEch =>
+            {
+                EgressError::DeniedWithEch { destination: self.to_string(), policies, name }
+            }
+            _ => self.denied(denial),
+        }
     }
 
     fn denied(&self, denial: EgressDenial<'_>) -> EgressError {
@@ -212,7 +237,8 @@ impl EgressCall {
     ) -> Result<OutsideRoute, EgressError> {
         let (name, dialled) = (self.claimed_name.as_ref().ok_or(EgressError::NoName)?, self.dialled);
         let may_keep = !is_host_local(dialled.ip());
-        if may_keep && context.resolver.is_known(name, dialled.ip()) {
+        let is_bound = self.destination().binding() == HostBinding::Claimed(name);
+        if is_bound || may_keep && context.resolver.is_known(name, dialled.ip()) {
             return Ok(OutsideRoute::Direct(vec![dialled]));
         }
         let resolved = context.resolver.resolve(name).await;
@@ -279,16 +305,18 @@ impl EgressCall {
     }
 }
 
-async fn has_address(context: &ProxyContext, name: &HostName, address: IpAddr) -> bool {
+pub(super) async fn has_address(context: &ProxyContext, name: &HostName, address: IpAddr) -> bool {
     context.resolver.is_known(name, address)
         || context.resolver.resolve(name).await.is_ok_and(|addresses| addresses.contains(&address))
 }
 
 /// Whether an address is known to be neither host-local, nor a Service, a pod or an import.
 pub(crate) async fn is_outside(context: &ProxyContext, to: SocketAddr) -> bool {
-    if is_host_local(to.ip()) {
-        return false;
-    }
+    !is_host_local(to.ip()) && is_outside_cluster(context, to).await
+}
+
+/// Whether an address is known to be no Service, pod or import.
+pub(super) async fn is_outside_cluster(context: &ProxyContext, to: SocketAddr) -> bool {
     let target = match capture_target(context, Some(to)) {
         CaptureTarget::Lookup(to) => local_target(context, to).await.0,
         target => target,

@@ -1,6 +1,7 @@
 //! The upstreams of an allowed outside connection: the addresses of its host, or the gateways of its exit.
 
-use super::decision::EgressError;
+use super::decision::{EgressCall, EgressError};
+use super::fallback::{self, FallbackName};
 use crate::config::snapshot::OutboundPort;
 use crate::context::ProxyContext;
 use crate::timeouts::ADDRESS_HEDGE_DELAY;
@@ -11,6 +12,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpStream;
+
+/// Connects to the addresses that the policies have chosen for a call, or to its fallback if they have kept the dialled one.
+pub(crate) async fn connect_host(
+    context: &ProxyContext,
+    call: &EgressCall,
+    addresses: &[SocketAddr],
+) -> io::Result<TcpStream> {
+    let first = connect_any(context, addresses);
+    if addresses != [call.dialled] {
+        return first.await;
+    }
+    fallback::connect(context, call.dialled, FallbackName::Checked(call.claimed_name.as_ref()), first).await
+}
 
 /// Connects to the first address that accepts. The next attempt begins when one fails or is slow.
 pub(crate) async fn connect_any(context: &ProxyContext, addresses: &[SocketAddr]) -> io::Result<TcpStream> {

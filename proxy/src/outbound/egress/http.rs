@@ -3,8 +3,9 @@
 //! Invariant: an upstream connection carries only the requests of one client to one host.
 
 use super::EgressConnection;
+use super::claim::Claim;
 use super::decision::{EgressCall, EgressError, OutsideRoute};
-use super::dial::{connect_any, exit_port};
+use super::dial::{connect_host, exit_port};
 use super::sniff::FirstBytes;
 use crate::connections::{ConnectionGuard, PolicyCheck};
 use crate::context::ProxyContext;
@@ -16,14 +17,13 @@ use crate::outbound::http::{connect_to_exit, relay_upgraded};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::tls::error_text;
 use futures::future::BoxFuture;
-use sealane_core::diagnostics::outside::OutsideProtocol;
 use sealane_http::http1::ConnectionEnd;
 use sealane_http::{
     AttemptFailure, ClientProtocol, ConnectFuture, ConnectionPool, Dispatch, EndpointPin, EndpointSelector,
     FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestEvent, RequestFilter,
     UpstreamStream, http1, http2, origin_name,
 };
-use sealane_route::egress::{HostName, Via};
+use sealane_route::egress::{ClaimSource, HostName, Via};
 use sealane_route::matches::RouteRequest;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -95,7 +95,8 @@ impl EgressClient {
     }
 
     async fn decide(self: Arc<Self>, claimed_name: Option<HostName>) -> Result<AllowedRequest, EgressError> {
-        let call = EgressCall { claimed_name, named_by: OutsideProtocol::Http, ..self.call.clone() };
+        let mut call = self.call.clone();
+        call.set_claim(&self.context, Claim { name: claimed_name, source: ClaimSource::Http }).await;
         let route = call.route(&self.context).await;
         let route = route.inspect_err(|error| call.record_failure(&self.context, self.from, error))?;
         Ok(AllowedRequest { host: self.host_pool(call, route.exit()), route })
@@ -135,7 +136,7 @@ impl EgressClient {
         if context.is_full(TrafficDirection::Passthrough) {
             return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
         }
-        let connected = connect_any(context, &addresses).await;
+        let connected = connect_host(context, &host.call, &addresses).await;
         let address =
             connected.as_ref().ok().and_then(|stream| stream.peer_addr().ok()).unwrap_or(addresses[0]);
         let record = context.connections.begin(TrafficDirection::Passthrough, None, self.from);

@@ -5,7 +5,7 @@ use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::observed_calls::OutsideCall;
-use sealane_core::diagnostics::outside::{EgressVerdict, OutsideProtocol};
+use sealane_core::diagnostics::outside::EgressVerdict;
 use sealane_route::egress::Via;
 use std::net::SocketAddr;
 
@@ -41,6 +41,7 @@ impl EgressCall {
         match error {
             EgressError::Denied { policies, .. }
             | EgressError::DeniedWithoutName { policies, .. }
+            | EgressError::DeniedWithEch { policies, .. }
             | EgressError::InternalAddress { policies, .. } => report.denied_by.clone_from(policies),
             EgressError::NoExit { service, .. } => report.via = Some(service),
             EgressError::NoName | EgressError::Unresolved { .. } | EgressError::NoAddress(_) => {}
@@ -54,7 +55,9 @@ impl EgressCall {
             to: self.dialled,
             claimed_name: self.claimed_name.as_ref(),
             dns_names: &self.dns_names,
-            protocol: if self.claimed_name.is_some() { self.named_by } else { OutsideProtocol::Tcp },
+            source: self.source,
+            is_opaque: self.is_opaque,
+            lookup: self.lookup,
             verdict: EgressVerdict::Allowed,
             denied_by: String::new(),
             via: None,

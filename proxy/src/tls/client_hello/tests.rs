@@ -18,7 +18,12 @@ pub(crate) fn real(name: &str) -> Vec<u8> {
 }
 
 fn expected(name: &str) -> ClientHello {
-    ClientHello { server_name: Some(name.into()), alpn: vec![b"sealane-tcp/1".to_vec()], tls13: true }
+    ClientHello {
+        server_name: Some(name.into()),
+        alpn: vec![b"sealane-tcp/1".to_vec()],
+        tls13: true,
+        has_ech: false,
+    }
 }
 
 /// The same handshake message, split into records with these content lengths.
@@ -45,6 +50,12 @@ fn a_hello_is_read_when_whole_and_not_before() {
         assert_eq!(parse(&bytes[..n]), Ok(None), "{n} bytes");
     }
     assert_eq!(parse(&bytes), Ok(Some(expected(NAME))));
+}
+
+#[test]
+fn the_extension_for_encrypted_client_hello_is_noticed() {
+    let body = [&[3, 3][..], &[0; 32], &[0, 0, 2, 0x13, 1, 1, 0], &[0, 4, 0xfe, 0x0d, 0, 0]].concat();
+    assert_eq!(parse_body(&body), Some(ClientHello { has_ech: true, ..ClientHello::default() }));
 }
 
 #[test]

@@ -3,8 +3,11 @@
 use super::*;
 use crate::connections::StatsReporter;
 use crate::outbound::egress::decision::{EgressCall, OutsideRoute};
+use crate::outbound::egress::dial::connect_host;
 use crate::outbound::test_call::{TestHost, connect_outside};
 use crate::tls::client_hello::tests::real as client_hello;
+use sealane_core::diagnostics::observed::ObservedCall;
+use sealane_core::diagnostics::outside::{OutsideDestination, OutsideHost, OutsideProtocol};
 use sealane_route::egress::HostName;
 use wire::AccessMode::{Audit, Enforce};
 
@@ -201,6 +204,65 @@ async fn audit_lets_the_server_speak_first_and_reports_a_name_that_arrives_in_pa
     outside.set_rules(Enforce, Vec::new()).await;
     for client in [client, silent.0] {
         assert_eq!(read_all(client).await, Err(ErrorKind::ConnectionReset));
+    }
+}
+
+#[tokio::test]
+async fn a_client_reaches_the_second_address_of_a_host_with_and_without_a_policy() {
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: two.example\r\n\r\n";
+    let (outside, hello) = (Outside::start().await, client_hello("two.example"));
+    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+    refusing.bind((OTHER_IP, outside.port).into()).unwrap();
+    outside.mesh.caller.context.resolver.learn_for_test("two.example", &[OTHER_IP, HOST_IP]);
+    let only = |ip: IpAddr| wire::EgressRule { addresses: vec![format!("{ip}/32")], ..Default::default() };
+    for (mode, rules, requests) in [
+        (Enforce, vec![host_rule("two.example", outside.port)], vec![&hello[..], REQUEST]),
+        (Enforce, vec![only(OTHER_IP), only(HOST_IP)], vec![&hello[..], b""]),
+        (Audit, Vec::new(), vec![&hello[..], REQUEST, b""]),
+    ] {
+        outside.set_rules(mode, rules).await;
+        for request in requests {
+            let (_client, mut server) = (outside.send(OTHER_IP, request).await, outside.accept().await);
+            assert_receives(&mut server, request).await;
+        }
+    }
+    // A rule for a name keeps the dialled address only if that is not on loopback, so dial as the proxy then does.
+    outside.set_rules(Enforce, vec![host_rule("two.example", outside.port)]).await;
+    let (context, dialled) = (&outside.mesh.caller.context, SocketAddr::new(OTHER_IP, outside.port));
+    let mut call = EgressCall::new(context, dialled);
+    call.claimed_name = HostName::parse("two.example");
+    assert_eq!(connect_host(context, &call, &[dialled]).await.unwrap().peer_addr().unwrap().ip(), HOST_IP);
+
+    outside.set_rules(Enforce, vec![only(OTHER_IP)]).await;
+    assert_eq!(read_all(outside.send(OTHER_IP, &hello).await).await, Err(ErrorKind::ConnectionReset));
+}
+
+#[tokio::test]
+async fn a_host_that_speaks_first_or_does_not_answer_in_http_is_observed_as_tcp() {
+    const REQUEST: &[u8] = b"GET / HTTP/1.0\r\nHost: api.example\r\n\r\n";
+    let hello = client_hello("api.example");
+    for (greeting, request, response) in
+        [(&b""[..], REQUEST, &b"ICY 200 OK\r\n"[..]), (b"INFO {}\r\n", &hello, b"")]
+    {
+        let outside = Outside::start().await;
+        outside.set_rules(Audit, Vec::new()).await;
+        let (mut client, mut server) = (outside.send(HOST_IP, b"").await, outside.accept().await);
+        server.write_all(greeting).await.unwrap();
+        assert_receives(&mut client, greeting).await;
+        client.write_all(request).await.unwrap();
+        assert_receives(&mut server, request).await;
+        server.write_all(response).await.unwrap();
+        assert_receives(&mut client, response).await;
+        let context = &outside.mesh.caller.context;
+        let mut reporter = StatsReporter::new(Arc::clone(&context.connections), context.identity.clone());
+        let (host, port) = (OutsideHost::Address(HOST_IP), outside.port);
+        let expected =
+            ObservedCall::Outside(OutsideDestination { host, port, protocol: OutsideProtocol::Tcp }, None);
+        eventually("the call is observed as TCP", || {
+            reporter.take_report();
+            reporter.take_calls().is_some_and(|it| it.calls.iter().any(|record| record.call == expected))
+        })
+        .await;
     }
 }
 
