@@ -4,5 +4,6 @@ pub(crate) mod change_queue;
 pub(crate) mod forward;
 pub(crate) mod memory_limit;
 pub mod peers;
+mod revocation;
 pub mod state_machine;
 pub mod writer;

@@ -26,6 +26,21 @@ async fn check_operator(lab: &LocalLab, ada: &str) -> Result<()> {
     expect(lab, &format!("{ada} operator revoke olga -o json"), 0, "\"revoked\": \"olga\"").await.map(drop)
 }
 
+/// Kills all servers once a follower refuses olga, whose revocation is the last write, and starts only that follower.
+async fn check_follower_restarts_alone(lab: &LocalLab, federation: &mut LocalFederation) -> Result<()> {
+    let follower = (federation.leader().await? + 1) % federation.servers.len();
+    let admin = std::mem::replace(&mut federation.context, lab.path().join("olga"));
+    let olga = federation.client_of(follower)?;
+    federation.context = admin;
+    wait::until_true("the follower refuses olga", WAIT_TIMEOUT, async || {
+        Ok(olga.servers().await.is_err_and(|error| format!("{error:#}").contains("olga was revoked")))
+    })
+    .await?;
+    federation.kill_all();
+    federation.start(follower).await?;
+    expect(lab, "--credentials=LAB/olga clusters", 4, "operator olga was revoked by ada").await.map(drop)
+}
+
 #[test]
 fn administrators_are_added_listed_revoked_and_recovered() {
     in_lab(async |lab| {
@@ -49,7 +64,7 @@ fn administrators_are_added_listed_revoked_and_recovered() {
 
         // The revocations survive a restart. From here on, the harness acts as ada.
         federation.context = lab.path().join("ada");
-        federation.kill_all();
+        check_follower_restarts_alone(lab, &mut federation).await?;
         federation.start_all().await?;
         federation.leader().await?;
         expect(

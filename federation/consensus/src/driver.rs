@@ -3,7 +3,8 @@
 //! The ordering invariant, which [`node::run`] and the effect executor keep in every round:
 //!
 //! 1. messages that need nothing from the disk are sent (a leader's appends travel while it writes its own);
-//! 2. entries and hard state are written in one write-ahead log frame and synced;
+//! 2. entries and hard state are written in one write-ahead log frame and synced (a new commit index alone only if a
+//!    revocation is to be applied);
 //! 3. messages that depend on that write are sent;
 //! 4. a limited batch of committed entries is applied, and the new state is published;
 //! 5. proposals and reads are answered;
@@ -162,7 +163,8 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
             Some(batch) => {
                 let log = self.node.log_mut();
                 match log.write(&batch).and_then(|()| log.sync()) {
-                    // Ignore a full disk at shutdown: losing the commit index is harmless, because the leader knows it.
+                    // Ignore a full disk at shutdown: the log's commit index covers every applied revocation, and the
+                    // leader knows the rest.
                     Err(error) if error.is_disk_full() => Ok(()),
                     written => written.map_err(FatalReplicaError::new),
                 }

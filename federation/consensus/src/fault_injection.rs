@@ -19,11 +19,13 @@ pub enum InjectedFault {
     ReadUnconfirmed,
     /// Injected fault: a snapshot omits the voter configuration.
     SnapshotWithoutConfState,
+    /// Injected fault: a revocation is applied before its commit index is persisted.
+    CommitNotPersisted,
 }
 
 impl InjectedFault {
     /// All faults, with their command-line names and help texts.
-    pub const ALL: [(&'static str, InjectedFault, &'static str); 7] = [
+    pub const ALL: [(&'static str, InjectedFault, &'static str); 8] = [
         ("no-fsync", InjectedFault::NoFsync, "The log is written, but not synced"),
         (
             "vote-not-persisted",
@@ -50,6 +52,11 @@ impl InjectedFault {
             "snapshot-without-confstate",
             InjectedFault::SnapshotWithoutConfState,
             "A snapshot does not say who the voters are",
+        ),
+        (
+            "commit-not-persisted",
+            InjectedFault::CommitNotPersisted,
+            "A revocation is applied before its commit index is persisted",
         ),
     ];
 }

@@ -5,6 +5,9 @@
 //! durable, [`NodeInput::Persisted`] yields the effects that depend on it. [`run`] does exactly this. On a full disk the
 //! node pauses, as on a very slow disk, until [`resume`] writes the batch.
 //!
+//! A new commit index is written with the next batch, so it costs no sync. Invariant: a revocation is applied only after a commit
+//! index that covers it is durable. So a server that restarts alone replays every revocation that it has enforced.
+//!
 //! A proposal is answered when it is applied. It is refused with [`RequestOutcome::NotLeader`] or [`RequestOutcome::Busy`]
 //! only if it was never appended. If leadership is lost after the append, the outcome is reported as unknown.
 
@@ -94,6 +97,8 @@ pub(crate) struct NodeStart<L> {
     pub(crate) snapshot: Option<SnapshotMetadata>,
     /// The random seed. It must differ in every run.
     pub(crate) seed: u64,
+    /// The state machine's `is_revocation`.
+    pub(crate) is_revocation: fn(&[u8]) -> bool,
     /// A deliberate defect, for the simulator to find.
     pub(crate) fault: Option<InjectedFault>,
 }
@@ -183,10 +188,12 @@ pub(crate) enum NodeEffect {
     Compact(u64),
 }
 
-/// A raft `Ready` that waits for its log batch to be persisted.
-struct InFlightReady {
-    ready: Ready,
-    snapshot: Option<SnapshotMetadata>,
+/// What waits for a log batch to be persisted.
+enum InFlight {
+    /// A raft `Ready`, and the snapshot that it installs.
+    Ready(Box<Ready>, Option<SnapshotMetadata>),
+    /// Committed entries with a revocation, which wait for their commit index.
+    Committed(Vec<Entry>),
 }
 
 /// The raft step machine: turns inputs into effects.
@@ -194,7 +201,9 @@ pub(crate) struct RaftNode<L: RaftLog> {
     raw: RawNode<LogStore<L>>,
     config: NodeConfig,
     effects: Vec<NodeEffect>,
-    in_flight: Option<InFlightReady>,
+    in_flight: Option<InFlight>,
+    /// The batch for `in_flight`, until it becomes the last effect of the step.
+    next_batch: Option<LogBatch>,
     /// The batch that failed on a full disk, and the error text.
     unwritten: Option<(LogBatch, String)>,
     /// A commit index that is not yet persisted. It is written with the next batch.
@@ -223,6 +232,7 @@ pub(crate) struct RaftNode<L: RaftLog> {
     election_backoff: ElectionBackoff,
     timeout: usize,
     term_and_role: (u64, StateRole),
+    is_revocation: fn(&[u8]) -> bool,
     fault: Option<InjectedFault>,
 }
 
@@ -344,7 +354,7 @@ fn draw(seed: u64, number: u64) -> u64 {
 impl<L: RaftLog> RaftNode<L> {
     /// Creates a node that resumes from its log and state machine.
     pub(crate) fn new(start: NodeStart<L>, config: NodeConfig) -> Result<Self, FatalReplicaError> {
-        let NodeStart { id, log, applied, snapshot, seed, fault } = start;
+        let NodeStart { id, log, applied, snapshot, seed, is_revocation, fault } = start;
         let position = LogPosition { index: applied.index, term: applied.term };
         let stored_commit = log.hard_state().commit;
         let store = LogStore {
@@ -361,6 +371,7 @@ impl<L: RaftLog> RaftNode<L> {
             config,
             effects: Vec::new(),
             in_flight: None,
+            next_batch: None,
             unwritten: None,
             unsaved: None,
             applied: position,
@@ -381,6 +392,7 @@ impl<L: RaftLog> RaftNode<L> {
             election_backoff: ElectionBackoff::default(),
             timeout: 0,
             term_and_role: (0, StateRole::Follower),
+            is_revocation,
             fault,
         };
         node.redraw_election_timeout();
@@ -396,6 +408,7 @@ impl<L: RaftLog> RaftNode<L> {
         }
         self.advance();
         self.request_snapshot_if_due();
+        self.effects.extend(self.next_batch.take().map(NodeEffect::Persist));
         std::mem::take(&mut self.effects)
     }
 
@@ -620,30 +633,45 @@ impl<L: RaftLog> RaftNode<L> {
             }
             let entries = ready.take_entries();
             let vote_alone = entries.is_empty() && self.fault == Some(InjectedFault::VoteNotPersisted);
-            let must_sync = (ready.must_sync() && !vote_alone) || snapshot.is_some();
+            let must_sync = (ready.must_sync() && !vote_alone)
+                || snapshot.is_some()
+                || self.needs_durable_commit(ready.committed_entries());
             if self.fault == Some(InjectedFault::PromisedBeforePersisted) {
                 self.send(ready.take_persisted_messages());
             }
-            let flight = InFlightReady { ready, snapshot };
             if must_sync {
-                let reset = flight.snapshot.as_ref().map(|m| LogPosition { index: m.index, term: m.term });
-                let batch = LogBatch { reset, entries, hard_state: self.unsaved.take() };
-                self.in_flight = Some(flight);
-                self.effects.push(NodeEffect::Persist(batch));
+                let reset = snapshot.as_ref().map(|m| LogPosition { index: m.index, term: m.term });
+                self.next_batch = Some(LogBatch { reset, entries, hard_state: self.unsaved.take() });
+                self.in_flight = Some(InFlight::Ready(Box::new(ready), snapshot));
                 return;
             }
-            self.finish(flight);
+            self.finish(ready, snapshot);
         }
         self.answer_reads();
     }
 
+    /// Whether these entries have a revocation that the log's commit index does not cover. A change of membership counts as one.
+    fn needs_durable_commit(&self, committed: &[Entry]) -> bool {
+        let durable = self.log().hard_state().commit;
+        let revokes = |entry: &Entry| {
+            entry.get_entry_type() != EntryType::EntryNormal || (self.is_revocation)(&entry.data)
+        };
+        self.fault != Some(InjectedFault::CommitNotPersisted)
+            && committed.iter().any(|entry| entry.index > durable && revokes(entry))
+    }
+
     fn persisted(&mut self) {
-        if let Some(flight) = self.in_flight.take() {
-            self.finish(flight);
+        match self.in_flight.take() {
+            Some(InFlight::Ready(ready, snapshot)) => self.finish(*ready, snapshot),
+            Some(InFlight::Committed(entries)) => {
+                self.apply(entries);
+                self.raw.advance_apply_to(self.applied.index);
+            }
+            None => {}
         }
     }
 
-    fn finish(&mut self, InFlightReady { mut ready, snapshot }: InFlightReady) {
+    fn finish(&mut self, mut ready: Ready, snapshot: Option<SnapshotMetadata>) {
         if let Some(metadata) = snapshot {
             self.install(metadata);
         }
@@ -665,7 +693,14 @@ impl<L: RaftLog> RaftNode<L> {
         }
         self.send(light.take_messages());
         let committed = light.take_committed_entries();
-        self.apply(committed);
+        if self.needs_durable_commit(&committed) {
+            self.unsaved = None;
+            let hard_state = Some(self.raw.raft.hard_state());
+            self.next_batch = Some(LogBatch { hard_state, ..LogBatch::default() });
+            self.in_flight = Some(InFlight::Committed(committed));
+        } else {
+            self.apply(committed);
+        }
     }
 
     fn send(&mut self, messages: Vec<Message>) {

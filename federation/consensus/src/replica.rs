@@ -144,13 +144,17 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Waits until the replica has applied what its log had as committed at the start. That needs no other server. Also returns if
-    /// the replica stops or its disk is full.
-    pub async fn replayed(&self) {
+    /// Waits until the replica has applied what its log had as committed at the start. That needs no other server, and
+    /// includes every revocation that the replica has ever applied.
+    ///
+    /// # Errors
+    /// Returns the reason if the replica stops before that. Its state must then not be served.
+    pub async fn replayed(&self) -> Result<(), ReadIndexError> {
         let mut status = self.status();
         tokio::select! {
-            _ = status.wait_for(|now| now.applied >= self.shared.stored_commit || now.disk_full.is_some()) => {}
-            _ = self.stopped() => {}
+            biased;
+            _ = status.wait_for(|now| now.applied >= self.shared.stored_commit) => Ok(()),
+            reason = self.stopped() => Err(ReadIndexError::Stopped(reason)),
         }
     }
 

@@ -24,6 +24,10 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         command: &[u8],
     ) -> Result<AppliedCommand<Self::Reply>, FatalReplicaError>;
 
+    /// Whether a command may take a permission away. A replica never restarts with a state from before such a command that it has
+    /// applied, which costs a second sync. It is called for nearly every entry, also with the empty data of raft's own entries.
+    fn is_revocation(command: &[u8]) -> bool;
+
     /// The lowest version of the command set that can apply this command, as far as its bytes can be decoded.
     fn required_version(_command: &[u8]) -> u32 {
         1

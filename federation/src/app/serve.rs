@@ -171,7 +171,7 @@ pub async fn start_with(
     serving.load_config_history().await?;
     tasks.spawn(serving.clone().sync_config_history(stop.clone()));
     // A snapshot may be minutes old. Serve nobody whom the log has revoked since.
-    serving.replica.replayed().await;
+    serving.replica.replayed().await.inspect_err(|_| stop.cancel())?;
     drop(starting);
     if let Some(config) = bundles {
         tasks.spawn(bundle_endpoint::open(config, &serving, &stop)?);

@@ -202,6 +202,10 @@ impl StateMachine for FederationMachine {
         Ok(AppliedCommand { reply: applied.reply, dirty: dirty.collect() })
     }
 
+    fn is_revocation(command: &[u8]) -> bool {
+        super::revocation::is_revocation(command)
+    }
+
     fn required_version(command: &[u8]) -> u32 {
         let message = <sealane_proto::store::v1::Command as prost::Message>::decode(command);
         message.map_or(1, |message| message.min_version)

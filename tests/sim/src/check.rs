@@ -9,6 +9,7 @@ mod convergence;
 mod effects;
 mod leaders;
 mod revisions;
+mod revocations;
 mod soundness;
 mod votes;
 
@@ -41,8 +42,8 @@ pub(super) struct FinalState {
 
 /// A simulation event that the property checkers observe.
 pub(super) enum Observation<'a> {
-    /// A server process started, with its state applied up to this raft log index.
-    Started { server: u64, index: u64 },
+    /// A server process started, with its state applied up to this raft log index. It replays its log up to `replayed`.
+    Started { server: u64, index: u64, replayed: u64 },
     /// A server applied a command.
     Applied { server: u64, noted: &'a JournalEntry },
     /// After an iteration of its raft driver loop, a server's state is applied up to this log index.
@@ -82,6 +83,7 @@ impl PropertySet {
             Box::new(votes::OneVoteATerm::default()),
             Box::new(soundness::StateIsSound),
             Box::new(admins::LastAdminRemains),
+            Box::new(revocations::RevocationsSurviveRestarts::default()),
         ])
     }
 

@@ -216,11 +216,11 @@ impl Simulation {
         let (now, seed) = (self.instant(), self.random.next());
         let Some(server) = self.servers.get_mut(&id).filter(|s| s.replica.is_none()) else { return };
         match server.start(now, seed, &self.profile, self.fault) {
-            Ok(StartInfo { index, from_snapshot }) => {
+            Ok(StartInfo { index, replayed, from_snapshot }) => {
                 let from = if from_snapshot { "a snapshot" } else { "its image" };
                 self.trace.log(self.now, format_args!("server {id} starts at {index}, from {from}"));
                 self.counts.snapshot_restarts += u64::from(from_snapshot && server.run > 1);
-                self.observe(&Observation::Started { server: id, index });
+                self.observe(&Observation::Started { server: id, index, replayed });
                 self.schedule_round(id);
             }
             Err(why) => self.record_violation("servers-go-on", format!("server {id} does not start: {why}")),

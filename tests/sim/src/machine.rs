@@ -1,7 +1,7 @@
 //! Wraps the state machine for the simulator: records each applied command, and keeps an incremental hash of the state.
 
 use super::trace::{digest, mix};
-use sealane_core::command::{Action, Command};
+use sealane_core::command::{Action, AdminAction, Command};
 use sealane_core::identity::SessionId;
 use sealane_core::reply::Reply;
 use sealane_core::state::{State, UserRole};
@@ -53,6 +53,8 @@ pub(super) struct JournalEntry {
     pub(super) digest: u64,
     /// Whether the command changed anything in the state besides its revision.
     pub(super) effect: bool,
+    /// Whether the command revoked a user.
+    pub(super) revoked_user: bool,
     /// The hash of the state after the command.
     pub(super) hash: u64,
     /// The number of revoked administrators after the command.
@@ -154,7 +156,7 @@ impl StateMachine for ObservedMachine {
         for (key, value) in &applied.dirty {
             tracker.set(key, value.as_ref().map(LazyValue::encode).as_deref());
         }
-        let op = Command::decode(command).map(|c| ClientOp::of(&c.action)).map_err(FatalReplicaError::new)?;
+        let action = Command::decode(command).map_err(FatalReplicaError::new)?.action;
         let effect = applied.dirty.iter().any(|(key, _)| key != META_RECORD_KEY);
         let violations = if index.is_multiple_of(COMMANDS_PER_CHECK) {
             check_invariants(&self.machine.state)
@@ -164,14 +166,20 @@ impl StateMachine for ObservedMachine {
         tracker.journal.push(JournalEntry {
             index,
             term,
-            op,
+            op: ClientOp::of(&action),
             digest: digest(command),
             effect,
+            revoked_user: matches!(action, Action::Admin { action: AdminAction::RevokeUser { .. }, .. })
+                && applied.reply == Reply::Done,
             hash: tracker.sum,
             revoked_admins: count_revoked_admins(&self.machine.state),
             violations,
         });
         Ok(applied)
+    }
+
+    fn is_revocation(command: &[u8]) -> bool {
+        FederationMachine::is_revocation(command)
     }
 
     fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_> {

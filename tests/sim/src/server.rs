@@ -43,6 +43,8 @@ pub(super) enum RoundOutcome {
 pub(super) struct StartInfo {
     /// The index of the last applied log entry.
     pub(super) index: u64,
+    /// The index that the server reaches without other servers, before it serves anybody.
+    pub(super) replayed: u64,
     /// Whether the state was rebuilt from a snapshot, because the restart image (the on-disk copy of the applied state) was
     /// too old or unreadable.
     pub(super) from_snapshot: bool,
@@ -142,7 +144,8 @@ impl SimServer {
                 (machine, applied)
             }
         };
-        let started = StartInfo { index: applied.index, from_snapshot };
+        let replayed = applied.index.max(log.hard_state().commit);
+        let started = StartInfo { index: applied.index, replayed, from_snapshot };
         let setup = SimReplicaSetup {
             id: ServerId(self.id),
             federation: genesis::FEDERATION,

@@ -13,7 +13,7 @@ const CAUGHT_WITHIN: u64 = 200;
 const THREADS: usize = 2;
 
 /// For each injected defect, the property that must catch it. Other properties may fail too.
-const DEFECTS: [(&str, &str); 7] = [
+const DEFECTS: [(&str, &str); 8] = [
     ("no-fsync", "acknowledged-never-lost"),
     ("vote-not-persisted", "one-vote-a-term"),
     ("promised-before-persisted", "servers-go-on"),
@@ -21,6 +21,7 @@ const DEFECTS: [(&str, &str); 7] = [
     ("light-ready-dropped", "replicas-agree"),
     ("read-unconfirmed", "revisions-never-go-back"),
     ("snapshot-without-confstate", "convergence"),
+    ("commit-not-persisted", "revocations-survive-restarts"),
 ];
 
 #[test]

@@ -16,6 +16,42 @@ fn an_election_and_a_write_message_by_message() {
 }
 
 #[test]
+fn only_a_revocation_costs_a_sync_for_its_commit_index() {
+    // A single voter commits an entry when its own write ends, so the entry comes in a `LightReady`.
+    for voters in [&[1, 2, 3][..], &[1]] {
+        let mut net = TestNetwork::with_voters(1, voters);
+        net.until_leader();
+        net.settle();
+        voters.iter().for_each(|id| _ = net.take_syncs(*id));
+        for (command, syncs, unsaved) in [("write", 1, 1), ("revoke", 2, 0), ("write", 1, 1)] {
+            let token = net.propose(net.leader(), command);
+            net.ticks(5);
+            assert!(net.acknowledged(token));
+            for &id in voters {
+                let found = (net.take_syncs(id), net.applied_beyond_stored_commit(id));
+                assert_eq!(found, (syncs, unsaved), "{command} at {id} of {voters:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn revocation_waits_until_the_disk_has_space_for_its_commit_index() {
+    let mut net = TestNetwork::new(1);
+    net.until_leader();
+    net.settle();
+    let leader = net.leader();
+    let token = net.propose(leader, "revoke");
+    net.set_full(leader, true);
+    net.settle();
+    assert!(!net.acknowledged(token));
+    net.set_full(leader, false);
+    net.ticks(5);
+    assert!(net.acknowledged(token));
+    assert_eq!(net.agreed(), [b"revoke-1"]);
+}
+
+#[test]
 fn a_follower_refuses_a_proposal_and_names_the_leader() {
     let mut net = TestNetwork::new(2);
     net.until_leader();

@@ -66,7 +66,15 @@ impl<M: StateMachine, L: RaftLog> ReplicaParts<M, L> {
         });
         let (log, snapshot, seed) = (self.log, self.snapshot, self.seed);
         let node = RaftNode::new(
-            NodeStart { id: id.0, log, applied: applied.clone(), snapshot, seed, fault },
+            NodeStart {
+                id: id.0,
+                log,
+                applied: applied.clone(),
+                snapshot,
+                seed,
+                is_revocation: M::is_revocation,
+                fault,
+            },
             self.node,
         )?;
         let actor = EffectExecutor::new(EffectExecutorParts {

@@ -21,7 +21,7 @@ impl Property for ReplicasAgree {
 
     fn observe(&mut self, observation: &Observation<'_>) -> Result<(), String> {
         match observation {
-            Observation::Started { server, index } => {
+            Observation::Started { server, index, .. } => {
                 self.last.insert(*server, *index);
                 Ok(())
             }

@@ -16,7 +16,7 @@ impl Property for RevisionsNeverGoBack {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
         match seen {
-            Observation::Started { server, index } => {
+            Observation::Started { server, index, .. } => {
                 self.states.insert(*server, *index);
                 Ok(())
             }

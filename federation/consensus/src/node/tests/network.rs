@@ -16,6 +16,7 @@ struct MemLog {
     compacted: Option<u64>,
     /// Whether the disk has no space.
     full: bool,
+    syncs: usize,
 }
 
 impl RaftLog for MemLog {
@@ -61,6 +62,7 @@ impl RaftLog for MemLog {
     }
 
     fn sync(&mut self) -> Result<(), RaftLogError> {
+        self.syncs += 1;
         Ok(())
     }
 
@@ -91,20 +93,34 @@ pub(super) struct TestNetwork {
     transcript: String,
 }
 
-fn node(id: u64, seed: u64) -> RaftNode<MemLog> {
+fn node(id: u64, seed: u64, voters: Vec<u64>) -> RaftNode<MemLog> {
     let mut hard_state = HardState::default();
     (hard_state.term, hard_state.commit) = (1, 1);
     let mut founding = SnapshotMetadata::default();
     (founding.index, founding.term) = (1, 1);
-    founding.mut_conf_state().set_voters(vec![1, 2, 3]);
-    let log = MemLog { hard_state, entries: Vec::new(), compacted: None, full: false };
-    let start = NodeStart { id, log, applied: founding.clone(), snapshot: Some(founding), seed, fault: None };
+    founding.mut_conf_state().set_voters(voters);
+    let log = MemLog { hard_state, entries: Vec::new(), compacted: None, full: false, syncs: 0 };
+    let is_revocation = |command: &[u8]| command.starts_with(b"revoke");
+    let start = NodeStart {
+        id,
+        log,
+        applied: founding.clone(),
+        snapshot: Some(founding),
+        seed,
+        is_revocation,
+        fault: None,
+    };
     RaftNode::new(start, NodeConfig::default()).unwrap()
 }
 
 impl TestNetwork {
     pub(super) fn new(seed: u64) -> Self {
-        let nodes = (1..=3).map(|id| (id, node(id, seed))).collect();
+        Self::with_voters(seed, &[1, 2, 3])
+    }
+
+    /// The other nodes are no members.
+    pub(super) fn with_voters(seed: u64, voters: &[u64]) -> Self {
+        let nodes = (1..=3).map(|id| (id, node(id, seed, voters.to_vec()))).collect();
         let histories = (1..=3).map(|id| (id, AppliedCommands::new())).collect();
         TestNetwork { nodes, histories, ..TestNetwork::default() }
     }
@@ -230,6 +246,17 @@ impl TestNetwork {
 
     pub(super) fn term(&self, id: u64) -> u64 {
         self.nodes[&id].raft().term
+    }
+
+    /// Takes the number of a server's syncs since the last call.
+    pub(super) fn take_syncs(&mut self, id: u64) -> usize {
+        std::mem::take(&mut self.nodes.get_mut(&id).unwrap().log_mut().syncs)
+    }
+
+    /// The number of entries that a server has applied, and would not replay after a crash.
+    pub(super) fn applied_beyond_stored_commit(&self, id: u64) -> u64 {
+        let node = &self.nodes[&id];
+        node.applied.index.saturating_sub(node.log().hard_state.commit)
     }
 
     /// Makes a server's disk full, or frees it.

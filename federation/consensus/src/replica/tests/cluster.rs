@@ -71,6 +71,10 @@ impl StateMachine for KvMachine {
         }
     }
 
+    fn is_revocation(command: &[u8]) -> bool {
+        command.starts_with(b"set revoked")
+    }
+
     fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_> {
         Box::new(self.0.iter().map(|(k, v)| (k.clone().into_bytes(), v.clone().into_bytes())))
     }

@@ -77,8 +77,52 @@ async fn large_state_has_no_restart_image_and_few_snapshots() {
     assert!(!image.join("db").exists());
     cluster.restart(ONE).await;
     let again = &cluster.replicas[&ONE];
-    again.replayed().await;
+    again.replayed().await.unwrap();
     assert_eq!(again.state().1, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_that_restarts_alone_after_a_crash_has_the_revocation_that_it_applied() {
+    for servers in [1, 3] {
+        let mut cluster = written(servers, 2).await;
+        cluster.leader().await.propose(cluster::set("revoked", "ann")).await.unwrap();
+        cluster.converged().await;
+        // A copy of the running server's log is what a crash would leave. A shutdown writes the commit index.
+        let ids: Vec<ServerId> = cluster.replicas.keys().copied().collect();
+        let crashed = |cluster: &ReplicaGroup, id| cluster.dir(id).join("crashed");
+        for &id in &ids {
+            fs::create_dir(crashed(&cluster, id)).unwrap();
+            for segment in files(&cluster.dir(id).join("log")) {
+                if segment.extension().is_some_and(|extension| extension == "wal") {
+                    fs::copy(&segment, crashed(&cluster, id).join(segment.file_name().unwrap())).unwrap();
+                }
+            }
+        }
+        for &id in &ids {
+            cluster.crash(id).await;
+        }
+        for id in ids {
+            cluster::remove(&cluster.dir(id).join("state"));
+            cluster::remove(&cluster.dir(id).join("log"));
+            fs::rename(crashed(&cluster, id), cluster.dir(id).join("log")).unwrap();
+            cluster.restart(id).await;
+            let again = &cluster.replicas[&id];
+            again.replayed().await.unwrap();
+            assert_eq!(again.state().1.get("revoked").as_deref(), Some("ann"), "server {id} of {servers}");
+            cluster.crash(id).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replay_that_ends_before_the_commit_index_is_an_error() {
+    let mut cluster = written(1, 2).await;
+    // The machine cannot apply this revocation, which lacks a value.
+    cluster.leader().await.propose("set revoked".into()).await.unwrap_err();
+    cluster.stop(ONE).await;
+    cluster.restart(ONE).await;
+    let error = cluster.replicas[&ONE].replayed().await.unwrap_err();
+    assert!(error.to_string().contains("unknown command"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
