@@ -2,9 +2,6 @@
 
 pub(crate) mod byte_count;
 pub(crate) mod dead_peer;
-pub(crate) mod drain {
-    pub(crate) use crate::connections::Drain;
-}
 pub(crate) mod linger;
 pub(crate) mod plaintext;
 pub(crate) mod poll_on_wake;

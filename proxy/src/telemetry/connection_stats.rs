@@ -6,7 +6,6 @@
 mod failure;
 mod hang_detection;
 
-pub(crate) use crate::connections::StatsReporter;
 pub(crate) use failure::{ConnectFailure, TargetKind};
 pub(crate) use hang_detection::{APP_HANG_TIMEOUT_MS, AppHangDetector};
 
