@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod args;
+mod saved_addresses;
 
 use crate::config::builder::SnapshotBuilder;
 use crate::config::persist::ConfigStore;
@@ -421,6 +422,9 @@ fn start_resolver(
     background: &mut BackgroundTasks,
 ) -> anyhow::Result<Arc<Resolver>> {
     let resolver = Arc::new(Resolver::load(args.resolv_conf.as_deref(), args.hosts_file.as_deref(), mark)?);
+    if let Some(directory) = &args.dir {
+        background.spawn(saved_addresses::restore(sealane_runtime::egress::DnsCache::system(), directory));
+    }
     if args.capture_dns {
         background.spawn(forwarder::start(&resolver));
     }

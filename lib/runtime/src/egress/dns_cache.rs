@@ -3,13 +3,13 @@
 //! Invariants: once a name has resolved, its last answer stays available, also while name servers fail or are silent. Lookups run
 //! in the background, one at a time for each name, and finish even if their caller gives up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// The minimum time between the starts of two lookups of a name. TTLs are ignored.
@@ -17,6 +17,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the start of a DNS lookup [`DnsCache::resolve_fresh`] still waits for it, if the name has cached
 /// addresses.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the first lookup of a restored name may take before the restored addresses are used. They may be very old.
+const RESTORED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of cached names. The name with the oldest lookup is evicted.
 const MAX_NAMES: usize = 4096;
 
@@ -26,6 +28,7 @@ type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + S
 pub struct DnsCache {
     lookup: Box<dyn Fn(String) -> LookupFuture + Send + Sync>,
     names: Mutex<BTreeMap<String, watch::Sender<CacheEntry>>>,
+    addresses_changed: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -36,6 +39,8 @@ struct CacheEntry {
     error: Option<Arc<io::Error>>,
     lookup_started: Option<Instant>,
     is_in_flight: bool,
+    /// Whether `addresses` are from an earlier process, and no lookup has ended yet.
+    is_restored: bool,
 }
 
 /// Marks a DNS lookup as finished on drop, even if its task is cancelled.
@@ -67,7 +72,37 @@ impl DnsCache {
     where
         F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     {
-        DnsCache { lookup: Box::new(move |name| Box::pin(lookup(name))), names: Mutex::default() }
+        DnsCache {
+            lookup: Box::new(move |name| Box::pin(lookup(name))),
+            names: Mutex::default(),
+            addresses_changed: Arc::default(),
+        }
+    }
+
+    /// Adds an address that an earlier process found for a name. It is used if the name's first lookup fails or is slow.
+    pub fn restore(&self, host: &str, address: IpAddr) {
+        self.entry(host).send_modify(|entry| {
+            if entry.lookup_started.is_none() {
+                entry.addresses.push(SocketAddr::new(address, 0));
+                entry.is_restored = true;
+            }
+        });
+    }
+
+    /// The names that have addresses, the one with the latest lookup first.
+    #[must_use]
+    pub fn entries(&self) -> Vec<(String, Vec<IpAddr>)> {
+        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all: Vec<_> =
+            names.iter().filter(|(_, entry)| !entry.borrow().addresses.is_empty()).collect();
+        all.sort_by_cached_key(|(_, entry)| std::cmp::Reverse(entry.borrow().lookup_started));
+        let addresses = |entry: &CacheEntry| entry.addresses.iter().map(SocketAddr::ip).collect();
+        all.into_iter().map(|(name, entry)| (name.clone(), addresses(&entry.borrow()))).collect()
+    }
+
+    /// Waits until a name has other addresses than at the previous return. Only one task may call it.
+    pub async fn changed(&self) {
+        self.addresses_changed.notified().await;
     }
 
     /// Returns the cached addresses at once, and refreshes them in the background. Waits only if the name has never resolved.
@@ -91,9 +126,10 @@ impl DnsCache {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
         let mut entry = self.refresh(host);
-        let (is_cached, started) = {
+        let (is_cached, started, limit) = {
             let entry = entry.borrow();
-            (!entry.addresses.is_empty(), entry.lookup_started)
+            let limit = if entry.is_restored { RESTORED_TIMEOUT } else { limit };
+            (!entry.addresses.is_empty(), entry.lookup_started, limit)
         };
         let finished = async { drop(entry.wait_for(|entry| !entry.is_in_flight).await) };
         match started.filter(|_| is_cached) {
@@ -110,9 +146,14 @@ impl DnsCache {
         let receiver = sender.subscribe();
         if sender.send_if_modified(CacheEntry::start_lookup) {
             let (lookup, guard) = ((self.lookup)(host.to_owned()), LookupGuard(sender));
+            let addresses_changed = Arc::clone(&self.addresses_changed);
             tokio::spawn(async move {
                 let result = lookup.await;
+                let before = guard.0.borrow().address_set();
                 guard.0.send_modify(|entry| entry.store(result));
+                if guard.0.borrow().address_set() != before {
+                    addresses_changed.notify_one();
+                }
                 drop(guard);
             });
         }
@@ -146,7 +187,13 @@ impl CacheEntry {
         true
     }
 
+    /// The addresses without their order, which many nameservers rotate.
+    fn address_set(&self) -> BTreeSet<IpAddr> {
+        self.addresses.iter().map(SocketAddr::ip).collect()
+    }
+
     fn store(&mut self, result: io::Result<Vec<SocketAddr>>) {
+        self.is_restored = false;
         match result {
             Ok(addresses) if addresses.is_empty() => self.error = Some(Arc::new(no_address())),
             Ok(addresses) => (self.addresses, self.error) = (addresses, None),
@@ -215,6 +262,21 @@ mod tests {
             answers.send(answer).await.unwrap();
             sleep(REFRESH_INTERVAL).await;
             assert_eq!(cache.resolve("gw.test", 443).await.unwrap(), at(expected));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restored_address_is_used_only_if_dns_is_silent_or_fails() {
+        for (answer, expected) in
+            [(None, 1), (Some(Err(io::Error::other("SERVFAIL"))), 1), (Some(Ok(at(2))), 2)]
+        {
+            let (cache, answers) = cache();
+            cache.restore("gw.test", at(1)[0].ip());
+            if let Some(answer) = answer {
+                answers.send(answer).await.unwrap();
+            }
+            assert_eq!(cache.resolve("gw.test", 443).await.unwrap(), at(expected));
+            assert_eq!(tokio::time::timeout(REFRESH_INTERVAL, cache.changed()).await.is_ok(), expected == 2);
         }
     }
 
