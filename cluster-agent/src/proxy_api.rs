@@ -2,6 +2,7 @@
 //! proxies.
 
 pub(crate) mod applied_routes;
+pub mod cluster_addresses;
 pub mod config_service;
 mod diagnostics;
 pub(crate) mod listener;

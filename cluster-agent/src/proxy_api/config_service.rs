@@ -7,6 +7,7 @@ mod authorizers;
 mod ingress;
 mod role;
 
+use super::cluster_addresses::{AddressSubscriber, PublishedAddresses};
 use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
 use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
@@ -88,6 +89,8 @@ pub struct ConfigService {
     pub proxies: ProxyRegistry,
     /// The addresses that meshed sidecars subscribe to.
     pub subscriptions: SubscriptionRegistry,
+    /// The cluster's addresses; `None` until the index is complete.
+    pub cluster_addresses: watch::Receiver<Option<PublishedAddresses>>,
     /// The keys of token issuers.
     pub key_sets: KeySetChannels,
     /// Whether meshed sidecars refuse calls that they cannot look up.
@@ -377,6 +380,7 @@ impl ConfigService {
             (proxy.unlisted_pods.subscribe(), SentPodAccess::new(proxy.pod_uid.clone()));
         let mut authorizers = authorizers::AuthorizerSubscriber::new(self, proxy);
         let mut gateway = ingress::GatewaySubscriber::new(self, proxy);
+        let mut addresses = AddressSubscriber::new(&self.cluster_addresses, &proxy.role, &proxy.hello).await;
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
@@ -405,7 +409,8 @@ impl ConfigService {
             let has_items = !upserts.is_empty() || !deletes.is_empty() || ingress.is_some();
             // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
             // These deltas are rate limited.
-            let has_changes = sent.is_none() || has_items || settings_changed || proxy.key_sets.is_behind();
+            let is_behind = proxy.key_sets.is_behind() || addresses.is_behind();
+            let has_changes = sent.is_none() || has_items || settings_changed || is_behind;
             if has_changes || (sent != Some(now.revision) && last.elapsed() >= REVISION_UPDATE_INTERVAL) {
                 (version, last) = (version + 1, Instant::now());
                 self.proxies.sent(proxy.id, version);
@@ -421,6 +426,7 @@ impl ConfigService {
                     ..wire::ProxyDelta::default()
                 };
                 pod_access.extend(&mut delta);
+                addresses.extend(&mut delta);
                 authorizers.extend(&mut delta, &mut last_sent, &now, pod_access.egress());
                 self.finish_delta(proxy, &mut delta, local)?;
                 permit.send(Ok(reply(Reply::Delta(delta))));
@@ -438,6 +444,7 @@ impl ConfigService {
                 changed = drain.changed() => if changed.is_err() { return Ok(()) },
                 () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
                 () = authorizers.changed() => {}
+                () = addresses.changed() => {}
                 () = gateway.changed() => {}
                 () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
                 Ok(()) = unlisted_pods.changed() => {}

@@ -29,6 +29,7 @@ pub struct SubscriptionRegistry {
     imports: Arc<Mutex<ImportIndex>>,
     announcements: watch::Sender<()>,
     pod_changes: watch::Sender<()>,
+    address_changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +67,9 @@ impl SubscriptionRegistry {
         }
         if !changes.pods.is_empty() {
             self.pod_changes.send_replace(());
+        }
+        if !changes.addresses.is_empty() {
+            self.address_changes.send_replace(());
         }
         if changes.addresses.is_empty() && changes.services.is_empty() && changes.pods.is_empty() {
             return;
@@ -113,6 +117,11 @@ impl SubscriptionRegistry {
     /// Signals each change of a pod, or of what applies to it.
     pub(crate) fn pod_changes(&self) -> watch::Receiver<()> {
         self.pod_changes.subscribe()
+    }
+
+    /// Signals each change of what an address belongs to.
+    pub(crate) fn address_changes(&self) -> watch::Receiver<()> {
+        self.address_changes.subscribe()
     }
 
     /// Signals each change of a Service or of its endpoints. The Service need not exist yet.

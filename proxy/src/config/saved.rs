@@ -126,6 +126,7 @@ impl SavedConfig {
             own_egress,
             key_sets,
             authorizers,
+            cluster_addresses,
             revision: _,
             upserts: _,
             deletes: _,
@@ -145,6 +146,7 @@ impl SavedConfig {
             own_egress.is_some() && set(&mut own.own_egress, own_egress),
             key_sets.is_some() && set(&mut own.key_sets, key_sets.filter(|all| !all.sets.is_empty())),
             (authorizers.is_some() || full) && set(&mut own.authorizers, authorizers),
+            (cluster_addresses.is_some() || full) && set(&mut own.cluster_addresses, cluster_addresses),
         ];
         changes.contains(&true)
     }

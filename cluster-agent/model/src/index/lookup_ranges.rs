@@ -1,7 +1,10 @@
 //! The CIDRs that cover all Service and pod addresses. A sidecar looks up only addresses in them.
 //!
 //! The ranges are whole blocks (/16 for IPv4, /48 for IPv6), so they change only when a block gets its first address or loses
-//! its last one. If there are too many blocks, larger ones are used.
+//! its last one. If there are too many blocks, larger ones are used. `cluster_addresses` has the exact addresses, for calls whose
+//! lookup fails.
+
+mod cluster_addresses;
 
 use super::ClusterIndex;
 use sealane_core::net::cidr::{self, Cidr};
@@ -29,13 +32,18 @@ pub(super) fn occupied_blocks(
     let (v6_bits, mut after) = (v4_bits * 3, Bound::Unbounded);
     std::iter::from_fn(move || {
         let address = next_address(after)?;
-        let (last, bits): (IpAddr, _) = match address {
-            IpAddr::V4(v4) => (Ipv4Addr::from(u32::from(v4) | (u32::MAX >> v4_bits)).into(), v4_bits),
-            IpAddr::V6(v6) => (Ipv6Addr::from(u128::from(v6) | (u128::MAX >> v6_bits)).into(), v6_bits),
-        };
-        after = Bound::Excluded(last);
+        let bits = if address.is_ipv4() { v4_bits } else { v6_bits };
+        after = Bound::Excluded(last_address(address, bits));
         format!("{address}/{bits}").parse().ok()
     })
+}
+
+/// The highest address that shares its first `bits` bits with `address`.
+fn last_address(address: IpAddr, bits: u32) -> IpAddr {
+    match address {
+        IpAddr::V4(v4) => Ipv4Addr::from(u32::from(v4) | u32::MAX.checked_shr(bits).unwrap_or(0)).into(),
+        IpAddr::V6(v6) => Ipv6Addr::from(u128::from(v6) | u128::MAX.checked_shr(bits).unwrap_or(0)).into(),
+    }
 }
 
 impl ClusterIndex {

@@ -20,7 +20,7 @@ impl ClusterIndex {
 
     /// Whether any pod has an address in the CIDR range. The lookup relies on the range being normalized by merging, so that
     /// it starts at its lowest address.
-    fn has_pod_in(&self, range: &Cidr) -> bool {
+    pub(super) fn has_pod_in(&self, range: &Cidr) -> bool {
         self.pods_at.range(range.network()..).next().is_some_and(|(address, _)| range.contains(*address))
     }
 }

@@ -8,6 +8,7 @@ use crate::app::platform::AgentPlatform;
 use crate::args::UnknownDestinations;
 use crate::health::peer_probe::run_endpoint_prober;
 use crate::node_mode::{NodeModeController, NodeService};
+use crate::proxy_api::cluster_addresses::{AddressPublisher, PublishedAddresses};
 use crate::proxy_api::config_service::{ConfigService, PROBE_QUEUE_CAPACITY};
 use crate::proxy_api::listener::proxy_acceptor;
 use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -122,6 +123,7 @@ impl Proxies {
             probes,
             proxies: self.registry.clone(),
             subscriptions: source.subscriptions.clone(),
+            cluster_addresses: start_address_publisher(agent, handles),
             key_sets: config.key_sets.clone(),
             refuse_unknown: agent.args.mesh_unknown_destinations == UnknownDestinations::Refuse,
             telemetry: agent.args.telemetry.for_proxies(),
@@ -130,6 +132,22 @@ impl Proxies {
             connections: Arc::new(AtomicU64::new(1)),
         }
     }
+}
+
+/// Starts the task that computes the cluster's addresses for sidecars.
+fn start_address_publisher(agent: &Agent, handles: &Handles) -> watch::Receiver<Option<PublishedAddresses>> {
+    let publisher = AddressPublisher {
+        index: handles.source.index.clone(),
+        address_changes: handles.source.subscriptions.address_changes(),
+        common: handles.config.common.clone(),
+        service_cidrs: handles.sinks.ranges.clone(),
+        // On Kubernetes, imports get cluster IPs.
+        import_range: (!agent.own.on_kubernetes).then_some(agent.args.address_range),
+        network: agent.own.network.clone(),
+    };
+    let (sender, published) = watch::channel(None);
+    agent.tasks.spawn(publisher.run(sender, agent.stop.clone()));
+    published
 }
 
 /// Renews the agent's own certificate and removes expired tokens.

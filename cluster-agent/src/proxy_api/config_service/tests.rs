@@ -1,6 +1,7 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
 mod authorizers;
+mod cluster_addresses;
 mod egress;
 mod ingress;
 mod local_calls;
@@ -8,6 +9,7 @@ mod token_keys;
 
 use super::*;
 use crate::connection_stats::SummarySources;
+use crate::proxy_api::cluster_addresses::AddressPublisher;
 use crate::proxy_api::listener::proxy_acceptor;
 use crate::test_wait::until;
 use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
@@ -88,6 +90,30 @@ fn index_with_cart_pod() -> Arc<RwLock<ClusterIndex>> {
     Arc::new(RwLock::new(index))
 }
 
+fn serving_info(address: &str, ca: &ClusterCa) -> ServingInfo {
+    let (agent, trust_domain) = (vec![address.to_owned()], "east.fed".to_owned());
+    ServingInfo { agent, trust_domain, root: ca.root_pem(), api_server: None }
+}
+
+fn publish_addresses(
+    index: &Arc<RwLock<ClusterIndex>>,
+    subscriptions: &SubscriptionRegistry,
+    common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    stop: &CancellationToken,
+) -> watch::Receiver<Option<PublishedAddresses>> {
+    let publisher = AddressPublisher {
+        index: index.clone(),
+        address_changes: subscriptions.address_changes(),
+        common,
+        service_cidrs: watch::channel(vec!["10.96.0.0/12".parse().unwrap()]).1,
+        import_range: Some("240.0.0.0/16".parse().unwrap()),
+        network: name("east"),
+    };
+    let (sender, published) = watch::channel(None);
+    tokio::spawn(publisher.run(sender, stop.clone()));
+    published
+}
+
 impl ConfigServiceFixture {
     async fn start() -> Self {
         Self::start_with(LocalCluster { on_kubernetes: true, ..own() }).await
@@ -99,8 +125,7 @@ impl ConfigServiceFixture {
         let ca = Arc::new(ClusterCa::open(&state, &name("east.fed"), None).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (agent, trust_domain, root) = (vec![address.clone()], "east.fed".to_owned(), ca.root_pem());
-        state.set_serving(&ServingInfo { agent, trust_domain, root, api_server: None }).unwrap();
+        state.set_serving(&serving_info(&address, &ca)).unwrap();
         let mut world = ConfigTestState::new(
             held(1, vec![exported("shop/cart", &["west"])]),
             catalog(&[("shop/cart", shard(&["cart-0"]))]),
@@ -124,6 +149,7 @@ impl ConfigServiceFixture {
         };
         let (subscriptions, key_sets) = (SubscriptionRegistry::default(), KeySetChannels::default());
         let config = ConfigService {
+            cluster_addresses: publish_addresses(&index, &subscriptions, common.subscribe(), &stop),
             ingress: ingress.subscribe(),
             ingress_versions: watch::Sender::default().subscribe(),
             own: Arc::new(own),
