@@ -1,35 +1,37 @@
-//! Tracks which version of the route tables and EgressPolicies each proxy has acknowledged, for `sealane wait`.
+//! Tracks which version of the configuration each proxy has acknowledged, for `sealane wait`.
 
+use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_model::ingress::IngressState;
-use sealane_agent_model::proxy_config::PodEgress;
-use sealane_agent_model::routing::RouteTables;
+use sealane_agent_model::proxy_config::{PodEgress, SharedProxyConfig};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The most unacknowledged versions kept for one proxy. Further ones replace the newest.
 const MAX_PENDING_VERSIONS: usize = 8;
 
-/// The route tables of one proxy.
+/// The routes and the other configuration of one proxy.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProxyRoutes {
     /// Whether the proxy is too old for routes.
     pub(crate) is_unsupported: bool,
-    /// The tables behind the last configuration that the proxy acknowledged.
-    pub(crate) applied: Option<Arc<RouteTables>>,
+    /// The Gateway of an ingress.
+    pub(crate) gateway: Option<ObjectName>,
+    /// The shared configuration behind the last delta that the proxy acknowledged.
+    pub(crate) applied: Option<Arc<SharedProxyConfig>>,
     /// For an ingress, the translation behind that configuration.
     pub(crate) applied_ingress: Option<Arc<IngressState>>,
     acknowledged: u64,
     /// The last sent EgressPolicies, and the configuration version that had them.
     egress: Option<PodEgress>,
     egress_version: u64,
-    /// The tables that the proxy has once it acknowledges a configuration version, oldest first.
+    /// What the proxy has once it acknowledges a configuration version, oldest first.
     pending: VecDeque<SentRoutes>,
 }
 
 #[derive(Debug, Clone)]
 struct SentRoutes {
     version: u64,
-    tables: Arc<RouteTables>,
+    config: Arc<SharedProxyConfig>,
     ingress: Option<Arc<IngressState>>,
 }
 
@@ -43,12 +45,12 @@ impl ProxyRoutes {
         while self.pending.front().is_some_and(|sent| sent.version <= self.acknowledged)
             && let Some(sent) = self.pending.pop_front()
         {
-            (self.applied, self.applied_ingress) = (Some(sent.tables), sent.ingress);
+            (self.applied, self.applied_ingress) = (Some(sent.config), sent.ingress);
         }
     }
 }
 
-/// The route tables of all proxies, by connection ID. Clones share them.
+/// The configuration of all proxies, by connection ID. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AppliedRoutes(Arc<Mutex<BTreeMap<u64, ProxyRoutes>>>);
 
@@ -58,13 +60,13 @@ impl AppliedRoutes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the configuration `version` holds all that the proxy needs of `tables` and `ingress`.
+    /// Records that the configuration `version` holds all that the proxy needs of `config` and `ingress`.
     pub(crate) fn sent(
         &self,
         proxy: u64,
         supports_routes: bool,
         version: u64,
-        tables: &Arc<RouteTables>,
+        config: &Arc<SharedProxyConfig>,
         ingress: Option<Arc<IngressState>>,
     ) {
         let mut all = self.lock();
@@ -73,7 +75,7 @@ impl AppliedRoutes {
         if routes.pending.len() == MAX_PENDING_VERSIONS {
             routes.pending.pop_back();
         }
-        routes.pending.push_back(SentRoutes { version, tables: tables.clone(), ingress });
+        routes.pending.push_back(SentRoutes { version, config: config.clone(), ingress });
         routes.promote();
     }
 
@@ -84,6 +86,10 @@ impl AppliedRoutes {
         if routes.egress.as_ref() != egress {
             (routes.egress, routes.egress_version) = (egress.cloned(), version);
         }
+    }
+
+    pub(crate) fn set_gateway(&self, proxy: u64, gateway: &ObjectName) {
+        self.lock().entry(proxy).or_default().gateway.get_or_insert_with(|| gateway.clone());
     }
 
     pub(crate) fn acknowledged(&self, proxy: u64, version: u64) {
@@ -109,7 +115,7 @@ mod tests {
     #[test]
     fn tables_count_only_after_their_version_is_acknowledged() {
         let routes = AppliedRoutes::default();
-        let tables: Vec<Arc<RouteTables>> = (0..30).map(|_| Arc::default()).collect();
+        let tables: Vec<Arc<SharedProxyConfig>> = (0..30).map(|_| Arc::default()).collect();
         let applied = || routes.get(7).applied.and_then(|a| tables.iter().position(|t| Arc::ptr_eq(t, &a)));
         routes.sent(7, true, 1, &tables[1], None);
         assert_eq!(applied(), None);

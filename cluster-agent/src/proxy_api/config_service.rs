@@ -506,14 +506,17 @@ impl ConfigService {
         &self,
         proxy: &ConnectedProxy,
         version: u64,
-        now: &SharedProxyConfig,
+        now: &Arc<SharedProxyConfig>,
         ingress: Option<Arc<IngressState>>,
         pod_access: &SentPodAccess,
     ) {
+        if let ProxyConfigRole::Ingress { gateway, .. } = &proxy.role {
+            self.proxies.routes().set_gateway(proxy.id, gateway);
+        }
         self.proxies.routes().sent_egress(proxy.id, version, pod_access.egress());
         if !proxy.subscriber.as_ref().is_some_and(Subscriber::is_behind) {
             let supports_routes = hello::has_feature(&proxy.hello, hello::FEATURE_ROUTES);
-            self.proxies.routes().sent(proxy.id, supports_routes, version, &now.routes, ingress);
+            self.proxies.routes().sent(proxy.id, supports_routes, version, now, ingress);
         }
     }
 

@@ -159,13 +159,14 @@ fn check_object(
         if let Some(field) = v2_field.filter(|_| proxy.status.lacks(FEATURE_TRAFFIC_POLICY_V2)) {
             return Some(format!("its version does not support {field}: upgrade it"));
         }
-        let has_it = proxy.routes.applied.as_ref().is_some_and(|tables| {
+        let has_it = proxy.routes.applied.as_ref().map(|config| &config.routes).is_some_and(|tables| {
             *is_current
                 .entry(Arc::as_ptr(tables))
                 .or_insert_with(|| ObjectVersion::of(tables, &key) == current)
         });
         let applied = proxy.routes.applied_ingress.as_deref();
-        let is_behind = applied.is_some() && GatewayRouteVersion::of(applied, &key) != at_gateways;
+        let is_behind =
+            proxy.routes.gateway.is_some() && GatewayRouteVersion::of(applied, &key) != at_gateways;
         (!has_it || is_behind).then(|| "it has not acknowledged the configuration".to_owned())
     });
     let own = current.own.as_ref().or(at_gateways.as_ref().map(|version| version.object));
