@@ -2,6 +2,7 @@
 
 pub(crate) mod app_protocol;
 pub(crate) mod builder;
+pub(crate) mod cluster_addresses;
 pub(crate) mod encoded;
 pub(crate) mod exit;
 pub(crate) mod items;

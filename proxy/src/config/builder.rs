@@ -20,6 +20,7 @@ use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::PreauthLimiter;
 use crate::balance::client_affinity::AffinityTable;
 use crate::balance::hello_limit::ClientHelloLimiter;
+use crate::config::cluster_addresses::ClusterAddresses;
 use crate::config::snapshot::address_index::AddressIndex;
 use crate::config::snapshot::imports::{ImportEntry, ImportTable};
 use crate::config::snapshot::local::{AuthorizerService, LocalDestination, MeshConfig};
@@ -64,6 +65,7 @@ pub(crate) struct SnapshotBuilder {
     mtls: MtlsMode,
     access: AccessRegistry,
     egress: Arc<EgressTable>,
+    cluster_addresses: Arc<ClusterAddresses>,
     gateway_drain: Option<u32>,
     /// The imports that arrived decoded. They are built at once.
     outbound_items: BTreeMap<ServiceKey, OutboundItem>,
@@ -116,6 +118,7 @@ impl SnapshotBuilder {
             mtls: MtlsMode::default(),
             access: AccessRegistry::default(),
             egress: Arc::default(),
+            cluster_addresses: Arc::default(),
             gateway_drain: None,
             outbound_items: BTreeMap::new(),
             inbound_items: BTreeMap::new(),
@@ -178,6 +181,9 @@ impl SnapshotBuilder {
         self.keeps_last_mesh = change.keeps_last_mesh;
         if let Some(egress) = &change.egress {
             self.egress = Arc::clone(egress);
+        }
+        if let Some(addresses) = &change.cluster_addresses {
+            self.cluster_addresses = Arc::clone(addresses);
         }
         let mut dirty = DirtySet::default();
         if change.full {
@@ -420,6 +426,7 @@ impl SnapshotBuilder {
             mtls: self.mtls,
             own_access: Arc::clone(&self.access.own_pod),
             egress: Arc::clone(&self.egress),
+            cluster_addresses: Arc::clone(&self.cluster_addresses),
             access_version: self.access.version,
             gateway_drain: self.gateway_drain,
             mesh: self.mesh.clone(),

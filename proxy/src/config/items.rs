@@ -7,6 +7,7 @@ pub(crate) mod local;
 
 use crate::authz::mtls::MtlsMode;
 use crate::authz::rate_limit::RateLimit;
+use crate::config::cluster_addresses::ClusterAddresses;
 use crate::config::exit::ExitConfig;
 use crate::config::snapshot::GatewayPortTarget;
 use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
@@ -158,6 +159,8 @@ pub(crate) struct ConfigDelta {
     pub(crate) mesh: Option<MeshItem>,
     /// Whether `mesh` is the last known configuration, because the agent sent none. Cached local destinations then stay.
     pub(crate) keeps_last_mesh: bool,
+    /// The addresses of the cluster; `None` if they are unchanged.
+    pub(crate) cluster_addresses: Option<Arc<ClusterAddresses>>,
     /// All local Services that policies name as authorizers; `None` if they are unchanged.
     pub(crate) authorizers: Option<Vec<local::LocalServiceItem>>,
     /// All items of an ingress's Gateway; `None` if they are unchanged.
@@ -198,6 +201,11 @@ impl ConfigDelta {
             mesh: delta.mesh.map(local::mesh),
             ..ConfigDelta::default()
         };
+        match delta.cluster_addresses.or(delta.full.then(Default::default)).map(local::cluster_addresses) {
+            Some(Ok(addresses)) => change.cluster_addresses = Some(Arc::new(addresses)),
+            Some(Err(e)) => change.rejected.push((None, e.within("cluster_addresses"))),
+            None => {}
+        }
         change.authorizers = (delta.full || delta.authorizers.is_some()).then(Vec::new);
         for message in delta.authorizers.into_iter().flat_map(|all| all.services) {
             match local::service(message) {

@@ -22,6 +22,7 @@ use crate::balance::hello_limit::ClientHelloLimiter;
 use crate::balance::picker::CandidateState;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::{AppProtocol, RequestProtocol};
+use crate::config::cluster_addresses::ClusterAddresses;
 use crate::config::exit::ExitConfig;
 use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
@@ -85,6 +86,8 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) own_access: Arc<PodAccess>,
     /// The EgressPolicies of the proxy's pod. The pointer changes only with them.
     pub(crate) egress: Arc<EgressTable>,
+    /// What a sidecar knows about addresses without a lookup.
+    pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     /// Rises whenever the access policies of any pod change.
     pub(crate) access_version: u64,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
@@ -592,6 +595,12 @@ impl ConfigSnapshot {
         let ports = SocketAddr::new(address, 0)..=SocketAddr::new(address, u16::MAX);
         let own = self.by_socket.range(ports).map(|(_, service)| service);
         own.chain(self.by_endpoint_address.on_any_port(address))
+    }
+
+    /// Whether an address may be a Service or a pod of this cluster, and the pod is meshed.
+    pub(crate) fn needs_lookup(&self, address: IpAddr) -> bool {
+        let is_in_ranges = || self.cluster_addresses.is_in_ranges(address);
+        self.mesh.as_ref().is_some_and(|mesh| mesh.is_in_lookup_ranges(address) || is_in_ranges())
     }
 
     /// Whether the proxy holds only the imports that it has looked up.

@@ -91,20 +91,26 @@ pub(super) fn capture_target(context: &ProxyContext, original: Option<SocketAddr
     if let Some(import) = import_target(&snapshot, to) {
         return import;
     }
-    let Some(mesh) = &snapshot.mesh else { return CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh) };
+    let Some(mesh) = &snapshot.mesh else { return unrouted(&snapshot, to, UnroutedReason::OutsideMesh) };
     if mesh.addresses.contains(&to.ip()) {
         return CaptureTarget::Unrouted(to, UnroutedReason::OwnPod);
     }
     // Look up first: an import's stale endpoint must not hide the local pod that has its address now.
-    if mesh.needs_lookup(to.ip()) {
+    if snapshot.needs_lookup(to.ip()) {
         CaptureTarget::Lookup(to)
     } else if snapshot.by_endpoint_address.contains_key(&to) {
         CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to))
     } else if mesh.needs_import_lookup(to.ip()) || mesh.may_have_port_mappings(to.ip()) {
         CaptureTarget::Lookup(to)
     } else {
-        CaptureTarget::Unrouted(to, UnroutedReason::OutsideCluster)
+        unrouted(&snapshot, to, UnroutedReason::OutsideCluster)
     }
+}
+
+/// The target for an address that is no known Service, pod or import. In the range of imports, it may be a new import.
+fn unrouted(snapshot: &ConfigSnapshot, to: SocketAddr, reason: UnroutedReason) -> CaptureTarget {
+    let is_reserved = snapshot.cluster_addresses.is_reserved_for_imports(to.ip());
+    CaptureTarget::Unrouted(to, if is_reserved { UnroutedReason::UnknownImport } else { reason })
 }
 
 fn import_target(snapshot: &ConfigSnapshot, to: SocketAddr) -> Option<CaptureTarget> {
@@ -144,27 +150,32 @@ pub(super) async fn local_target(
         None if snapshot
             .mesh
             .as_ref()
-            .is_some_and(|mesh| !mesh.needs_lookup(to.ip()) && !mesh.needs_import_lookup(to.ip())) =>
+            .is_some_and(|mesh| !snapshot.needs_lookup(to.ip()) && !mesh.needs_import_lookup(to.ip())) =>
         {
             false
         }
         None => {
             let error = answer.err().unwrap_or(LookupError::NoAgent);
-            return (CaptureTarget::Unrouted(to, UnroutedReason::LookupFailed(error)), None);
+            let reason = if snapshot.cluster_addresses.contains(to.ip()) {
+                UnroutedReason::LookupFailedInCluster(error)
+            } else {
+                UnroutedReason::LookupFailed(error)
+            };
+            return (unrouted(&snapshot, to, reason), None);
         }
     };
     if is_routed {
         return (CaptureTarget::Outbound(destination), answer.ok());
     }
-    let reason = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
+    let target = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
         Some(
             LocalDestination::Service(_)
             | LocalDestination::Pod(_)
             | LocalDestination::Unmeshed { in_cluster: true },
-        ) => UnroutedReason::OutsideMesh,
-        _ => UnroutedReason::OutsideCluster,
+        ) => CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh),
+        _ => unrouted(&snapshot, to, UnroutedReason::OutsideCluster),
     };
-    (CaptureTarget::Unrouted(to, reason), None)
+    (target, None)
 }
 
 /// Looks up the target of the mapped port `to`. Unless it leads to a meshed pod, the call goes to `to` unchanged.
@@ -175,7 +186,9 @@ async fn mapped_target(
 ) -> (CaptureTarget, Option<SubscriptionGuard>) {
     let subscription = match look_up(&context.current, target.ip()).await {
         Ok(subscription) => subscription,
-        Err(error) => return (CaptureTarget::Unrouted(to, UnroutedReason::LookupFailed(error)), None),
+        Err(error) => {
+            return (CaptureTarget::Unrouted(to, UnroutedReason::LookupFailedInCluster(error)), None);
+        }
     };
     let is_routed = match context.current.load().local.get(&target.ip()).map(Arc::as_ref) {
         Some(LocalDestination::Service(service)) => service.is_meshed,

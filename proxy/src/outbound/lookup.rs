@@ -36,14 +36,16 @@ pub(super) async fn look_up_with_imports(
     address: IpAddr,
 ) -> Result<SubscriptionGuard, LookupError> {
     let snapshot = config.load();
-    let mesh = snapshot.mesh.as_ref().filter(|mesh| mesh.needs_import_lookup(address));
-    let (Some(supervisor), Some(mesh)) = (supervisor, mesh) else { return look_up(config, address).await };
+    let may_be_import = snapshot.mesh.as_ref().is_some_and(|mesh| mesh.needs_import_lookup(address));
+    let Some(supervisor) = supervisor.filter(|_| may_be_import) else {
+        return look_up(config, address).await;
+    };
     let is_answer_due = snapshot.can_look_up || snapshot.local.contains_key(&address);
     let answer = if is_answer_due { look_up(config, address).await } else { Err(LookupError::NoAgent) };
     let Err(error) = answer else { return answer };
     let is_import =
         load_fallback_imports(config, supervisor, address).await.ok_or(LookupError::NoFallback)?;
-    if !mesh.needs_lookup(address) {
+    if !snapshot.needs_lookup(address) {
         Err(LookupError::OutsideCluster)
     } else if is_answer_due || is_import {
         Err(error)

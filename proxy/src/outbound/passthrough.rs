@@ -22,15 +22,21 @@ pub(super) enum UnroutedReason {
     OutsideMesh,
     /// The address is no Service, pod or import, so EgressPolicies apply. Only a meshed pod can know that.
     OutsideCluster,
-    /// The address may be in the mesh.
+    /// The address may be in the mesh, and may be an outside host. So enforced EgressPolicies apply.
     LookupFailed(LookupError),
+    /// The address may be in the mesh, but is known to lead to a Service or a pod. So no EgressPolicy applies.
+    LookupFailedInCluster(LookupError),
+    /// The address is reserved for imports, but no known import has it with this port.
+    UnknownImport,
 }
 
 fn allows_passthrough(snapshot: &ConfigSnapshot, reason: UnroutedReason) -> bool {
     match reason {
         UnroutedReason::OwnPod | UnroutedReason::OutsideMesh | UnroutedReason::OutsideCluster => true,
-        UnroutedReason::LookupFailed(LookupError::NoFallback) => false,
-        UnroutedReason::LookupFailed(_) => snapshot.mesh.as_ref().is_none_or(|mesh| !mesh.refuse_unknown),
+        UnroutedReason::UnknownImport => false,
+        UnroutedReason::LookupFailed(error) | UnroutedReason::LookupFailedInCluster(error) => {
+            error != LookupError::NoFallback && snapshot.mesh.as_ref().is_none_or(|mesh| !mesh.refuse_unknown)
+        }
     }
 }
 
@@ -45,12 +51,23 @@ pub(super) async fn forward_or_reject(
     let snapshot = context.current.load();
     let is_refused = !allows_passthrough(&snapshot, reason);
     let is_egress = match reason {
-        UnroutedReason::OwnPod | UnroutedReason::OutsideMesh => false,
+        UnroutedReason::OwnPod
+        | UnroutedReason::OutsideMesh
+        | UnroutedReason::LookupFailedInCluster(_)
+        | UnroutedReason::UnknownImport => false,
         UnroutedReason::OutsideCluster => true,
         UnroutedReason::LookupFailed(_) => snapshot.egress.is_enforced(),
     };
-    if let UnroutedReason::LookupFailed(error) = reason {
-        context.metrics.unresolved_calls.record(to, error, is_refused || !snapshot.egress.allows_address(to));
+    let unresolved = &context.metrics.unresolved_calls;
+    match reason {
+        UnroutedReason::LookupFailed(error) => {
+            unresolved.record(to, error, is_refused || !snapshot.egress.allows_address(to))
+        }
+        UnroutedReason::LookupFailedInCluster(error) => unresolved.record(to, error, is_refused),
+        UnroutedReason::UnknownImport => {
+            unresolved.record(to, "no known import has this address and port", is_refused)
+        }
+        UnroutedReason::OwnPod | UnroutedReason::OutsideMesh | UnroutedReason::OutsideCluster => {}
     }
     // A long connection must not keep an outdated configuration in memory.
     drop(snapshot);

@@ -2,6 +2,7 @@
 
 use super::access;
 use crate::authz::rate_limit::RateLimit;
+use crate::config::cluster_addresses::ClusterAddresses;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol, SessionAffinity};
 use sealane_core::name::ServiceKey;
@@ -151,6 +152,21 @@ fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
         import_ranges: message.import_lookups.map(|it| ranges(&it.ranges, "import_lookups")).transpose()?,
         refuse_unknown: message.refuse_unknown,
         error: None,
+    })
+}
+
+/// Parses the addresses of the cluster.
+pub(super) fn cluster_addresses(message: wire::ClusterAddresses) -> Result<ClusterAddresses, InvalidMessage> {
+    for (name, bytes, size) in [("ipv4", &message.ipv4, 4), ("ipv6", &message.ipv6, 16)] {
+        if !bytes.len().is_multiple_of(size) {
+            return Err(InvalidMessage::new(name, "must contain only whole addresses"));
+        }
+    }
+    Ok(ClusterAddresses {
+        import_ranges: ranges(&message.import_ranges, "import_ranges")?,
+        ranges: ranges(&message.ranges, "ranges")?,
+        ipv4: message.ipv4,
+        ipv6: message.ipv6,
     })
 }
 

@@ -43,8 +43,8 @@ pub(crate) struct MeshConfig {
 }
 
 impl MeshConfig {
-    /// Whether an address may be a Service or a pod of this cluster.
-    pub(crate) fn needs_lookup(&self, address: IpAddr) -> bool {
+    /// Whether an address is near one of the cluster's Services or pods.
+    pub(super) fn is_in_lookup_ranges(&self, address: IpAddr) -> bool {
         self.lookup_ranges.as_ref().is_none_or(|ranges| ranges.iter().any(|range| range.contains(address)))
     }
 

@@ -2,6 +2,7 @@
 
 mod agent;
 mod called;
+mod cluster_addresses;
 mod egress;
 mod import_lookups;
 mod kube_proxy;

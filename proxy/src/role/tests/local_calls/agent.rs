@@ -22,6 +22,7 @@ pub(super) struct AgentState {
     /// The imports that come with the answer for an address.
     pub(super) imports: BTreeMap<IpAddr, wire::ProxyItem>,
     pub(super) unmeshed_pods: BTreeSet<IpAddr>,
+    pub(super) cluster_addresses: Option<wire::ClusterAddresses>,
     own_egress: Option<wire::OwnEgress>,
     pub(super) subscribed: BTreeSet<IpAddr>,
     /// Whether lookups get no answer.
@@ -52,6 +53,7 @@ impl AgentState {
             upserts: addresses.iter().map(answer).chain(peers).chain(imports).collect(),
             deletes: deletes.into_iter().map(key).chain(deleted_import).collect(),
             own_egress: self.own_egress.clone(),
+            cluster_addresses: self.cluster_addresses.clone().filter(|_| full),
             mesh: Some(self.mesh.clone()),
             ..Default::default()
         }));
