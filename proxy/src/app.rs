@@ -570,6 +570,7 @@ fn hello(args: &Args, inbound: Option<SocketAddr>) -> wire::ProxyHello {
     hello.features.push(sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_EGRESS.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_EGRESS_PORT_RANGES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_CLUSTER_ADDRESSES.to_owned());
     if args.node_worker {
         hello.features.push(sealane_proto::hello::FEATURE_NODE_WORKER.to_owned());

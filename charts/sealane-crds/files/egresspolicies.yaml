@@ -179,6 +179,8 @@ spec:
                         message: a rule with hosts needs ports
                       - rule: "!has(self.via) || !has(self.addresses)"
                         message: addresses cannot be used with via, because an exit connects only to hosts
+                      - rule: "!has(self.via) || !has(self.ports) || self.ports.all(port, type(port) == int)"
+                        message: a port range cannot be used with via, because an exit has single ports
                     properties:
                       hosts:
                         nullable: true
@@ -198,16 +200,18 @@ spec:
                         items: {type: string, maxLength: 49, pattern: '^[0-9A-Fa-f:.]+/[0-9]{1,3}$'}
                       ports:
                         nullable: true
-                        description: The TCP ports. A rule without hosts may omit them, and then allows all ports.
+                        description: >-
+                          The TCP ports, as numbers or as ranges such as 11000-11999. A rule without hosts may omit them, and then allows
+                          all ports.
                         type: array
                         minItems: 1
                         maxItems: 64
                         x-kubernetes-list-type: atomic
-                        items: {type: integer, minimum: 1, maximum: 65535}
+                        items: {x-kubernetes-int-or-string: true, minimum: 1, maximum: 65535, maxLength: 11, pattern: '^[0-9]{1,5}-[0-9]{1,5}$'}
                       protocol:
                         nullable: true
                         description: >-
-                          With TCP, the hosts must be exact names, and the dialled address must belong to one of them. If protocol is
+                          With TCP, DNS must have resolved a name that matches one of the hosts to the dialled address. If protocol is
                           not set, the hosts are compared with the TLS server name or the HTTP Host header.
                         type: string
                         enum: [TCP]

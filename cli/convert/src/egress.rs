@@ -13,7 +13,7 @@ use sealane_core::net::cidr::Cidr;
 use sealane_route::access::PolicyMode;
 use sealane_route::hostname::HostPattern;
 use sealane_route::spec::{
-    EgressPolicySpec, EgressProtocol, EgressRuleSpec, List, MAX_LIST_ITEMS, Port, to_json,
+    EgressPolicySpec, EgressProtocol, EgressRuleSpec, List, MAX_LIST_ITEMS, PortEntry, to_json,
 };
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ pub(crate) const MAX_DESTINATIONS: usize = 1_000_000;
 pub(crate) enum EgressTarget {
     /// A TLS server name or a `Host`.
     Host(HostPattern),
-    /// The addresses of an exact name.
+    /// The addresses of a name.
     TcpHost(HostPattern),
     Addresses(Cidr),
 }
@@ -79,7 +79,7 @@ impl Allowlist<'_> {
                 let targets = List::from(targets.to_vec());
                 let (hosts, addresses) =
                     if is_host { (targets, List::default()) } else { (List::default(), targets) };
-                let ports = ports.iter().copied().map(Port).collect();
+                let ports = ports.iter().copied().map(PortEntry::Single).collect();
                 EgressRuleSpec { hosts, addresses, ports, protocol, ..EgressRuleSpec::default() }
             })
         });

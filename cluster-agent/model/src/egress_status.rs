@@ -21,6 +21,7 @@ enum EnforcementGap {
     PodsWithoutProxy,
     NotCaptured,
     OutdatedProxies,
+    PortRangesUnsupported,
     UdpNotRejected,
     Overridden,
     ExcludedPorts,
@@ -33,7 +34,7 @@ impl EnforcementGap {
         match self {
             Self::PodsWithoutProxy => ReportReason::PodsWithoutProxy,
             Self::NotCaptured => ReportReason::NotCaptured,
-            Self::OutdatedProxies => ReportReason::OutdatedProxies,
+            Self::OutdatedProxies | Self::PortRangesUnsupported => ReportReason::OutdatedProxies,
             Self::UdpNotRejected => ReportReason::UdpNotRejected,
             Self::Overridden => ReportReason::Overridden,
             Self::ExcludedPorts => ReportReason::ExcludedPorts,
@@ -55,6 +56,9 @@ impl EnforcementGap {
             Self::OutdatedProxies => {
                 format!("the proxies of these pods are too old: {pods}. Replace these proxies")
             }
+            Self::PortRangesUnsupported => format!(
+                "the proxies of these pods are too old for port ranges, and allow only the first port of each: {pods}. Replace these proxies"
+            ),
             Self::UdpNotRejected => format!(
                 "these pods started before the policy was enforced, so only their TCP is restricted: {pods}. Replace them"
             ),
@@ -75,17 +79,24 @@ impl EnforcementGap {
 
 /// The pods, as `namespace/name`, whose connected proxies cannot enforce an EgressPolicy.
 #[derive(Debug, Default)]
-pub struct ProxyEgressGaps(BTreeMap<String, EnforcementGap>);
+pub struct ProxyEgressGaps {
+    by_pod: BTreeMap<String, EnforcementGap>,
+    /// These concern only a policy with a port range.
+    without_port_ranges: BTreeSet<String>,
+}
 
 impl ProxyEgressGaps {
     /// Finds them among `proxies`.
     pub fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> Self {
-        let gap = |proxy: &ProxyStatus| {
+        let mut gaps = ProxyEgressGaps::default();
+        for proxy in proxies {
+            let Some(pod) = &proxy.pod else { continue };
             let outdated = proxy.lacks(FEATURE_EGRESS).then_some(EnforcementGap::OutdatedProxies);
-            let gap = outdated.or(proxy.bypassed.is_some().then_some(EnforcementGap::NotCaptured))?;
-            Some((proxy.pod.clone()?, gap))
-        };
-        ProxyEgressGaps(proxies.filter_map(gap).collect())
+            let gap = outdated.or(proxy.bypassed.is_some().then_some(EnforcementGap::NotCaptured));
+            gaps.by_pod.extend(gap.map(|gap| (pod.clone(), gap)));
+            gaps.without_port_ranges.extend(proxy.lacks_only_port_ranges().then(|| pod.clone()));
+        }
+        gaps
     }
 }
 
@@ -120,13 +131,16 @@ impl PolicyCheck<'_> {
     /// `None` if the policy selects no pod.
     fn gaps(&self, proxies: &ProxyEgressGaps) -> Option<PodsByGap> {
         let mut gaps = None;
+        let has_port_ranges = self.policy.rules.iter().any(|rule| !rule.port_ranges.is_empty());
         let pods = self.index.pods_in_scope(self.key);
         for (name, pod) in pods.filter(|(_, pod)| self.policy.selector.selects(&pod.labels)) {
             let gaps = gaps.get_or_insert_with(PodsByGap::new);
             let of_proxy = self.gap_of(name, pod, proxies);
             let of_spec =
                 (of_proxy != Some(EnforcementGap::PodsWithoutProxy)).then(|| self.gaps_in_spec(name, pod));
-            for gap in of_proxy.into_iter().chain(of_spec.into_iter().flatten()) {
+            let of_ranges = (has_port_ranges && proxies.without_port_ranges.contains(&name.to_string()))
+                .then_some(EnforcementGap::PortRangesUnsupported);
+            for gap in of_proxy.into_iter().chain(of_ranges).chain(of_spec.into_iter().flatten()) {
                 gaps.entry(gap).or_default().add(name);
             }
         }
@@ -138,7 +152,7 @@ impl PolicyCheck<'_> {
         if !self.index.is_meshed(name, pod, self.index.announced_pods().is_empty()) {
             return Some(EnforcementGap::PodsWithoutProxy);
         }
-        proxies.0.get(&name.to_string()).copied().or_else(|| match self.policy.mode {
+        proxies.by_pod.get(&name.to_string()).copied().or_else(|| match self.policy.mode {
             PolicyMode::Enforce => {
                 (pod.mesh.injected && !pod.mesh.rejects_udp).then_some(EnforcementGap::UdpNotRejected)
             }

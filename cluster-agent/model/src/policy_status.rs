@@ -70,7 +70,9 @@ impl PolicyStatus {
         if own.is_empty() {
             own.push((kind.without_reports(), if_none));
         }
-        let reasons = Vec::from_iter(own.iter().map(|(condition, _)| condition.reason)).join(",");
+        let mut reasons = Vec::from_iter(own.iter().map(|(condition, _)| condition.reason));
+        reasons.dedup();
+        let reasons = reasons.join(",");
         let message = Vec::from_iter(own.iter().map(|(_, message)| *message)).join("; ");
         self.conditions.push(ConditionDraft::new(kind.as_str(), own[0].0.status, &reasons, shorten(message)));
     }

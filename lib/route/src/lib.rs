@@ -28,6 +28,7 @@ pub mod matcher;
 pub mod matches;
 pub mod object;
 pub mod policy;
+pub mod port_range;
 pub mod priority;
 pub mod redact;
 pub mod spec;

@@ -18,7 +18,8 @@ pub use access::{
     GATEWAY_CLIENT_FIELDS, PodMtlsMode, REQUEST_FIELDS, TargetRef, TokenSpec,
 };
 pub use egress::{
-    EgressPolicySpec, EgressProtocol, EgressRuleSpec, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, ViaSpec,
+    EgressPolicySpec, EgressProtocol, EgressRuleSpec, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, PortEntry,
+    ViaSpec,
 };
 pub use field_path::FieldPath;
 pub use reader::{NO_VALUE_ERROR, PartialSpec};

@@ -16,6 +16,7 @@ use sealane_route::access::{
 };
 use sealane_route::egress::{EgressRule, Via};
 use sealane_route::hostname::HostPattern;
+use sealane_route::port_range::PortRange;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,13 +192,18 @@ fn decode_authorizer(message: wire::Authorizer) -> Result<Authorizer, InvalidMes
 }
 
 /// Encodes a rule of an EgressPolicy.
+///
+/// `ports` also gets the first port of each range. An older proxy would otherwise read a rule with only ranges as one for all ports,
+/// in its stream or in a saved configuration.
 #[must_use]
 pub fn encode_egress_rule(rule: &EgressRule) -> wire::EgressRule {
-    let EgressRule { hosts, addresses, ports, is_tcp, via } = rule;
+    let EgressRule { hosts, addresses, ports, port_ranges, is_tcp, via } = rule;
+    let first_ports = port_ranges.iter().map(|range| range.first());
     wire::EgressRule {
         hosts: texts(hosts),
         addresses: texts(addresses),
-        ports: ports.iter().copied().map(u32::from).collect(),
+        ports: ports.iter().copied().chain(first_ports).map(u32::from).collect(),
+        port_range_ends: port_ranges.iter().map(|range| range.last().into()).collect(),
         tcp: *is_tcp,
         via: via.as_ref().map(encode_via),
     }
@@ -208,14 +214,32 @@ pub fn encode_egress_rule(rule: &EgressRule) -> wire::EgressRule {
 /// # Errors
 /// Fails if a field is invalid.
 pub fn decode_egress_rule(message: wire::EgressRule) -> Result<EgressRule, InvalidMessage> {
-    let wire::EgressRule { hosts, addresses, ports, tcp, via } = message;
+    let wire::EgressRule { hosts, addresses, ports, port_range_ends, tcp, via } = message;
+    let (ports, port_ranges) = decode_egress_ports(&ports, &port_range_ends)?;
     Ok(EgressRule {
         hosts: parse_each(&hosts, "rules.hosts", HostPattern::parse)?,
         addresses: parse_each(&addresses, "rules.addresses", str::parse::<Cidr>)?,
-        ports: decode_ports(&ports, "rules.ports")?,
+        ports,
+        port_ranges,
         is_tcp: tcp,
         via: via.map(decode_via).transpose()?,
     })
+}
+
+fn decode_egress_ports(
+    ports: &[u32],
+    range_ends: &[u32],
+) -> Result<(Vec<u16>, Vec<PortRange>), InvalidMessage> {
+    let name = "rules.port_range_ends";
+    let (mut ports, last_ports) = (decode_ports(ports, "rules.ports")?, decode_ports(range_ends, name)?);
+    let single_count = ports.len().checked_sub(last_ports.len());
+    let first_ports =
+        ports.split_off(single_count.ok_or_else(|| InvalidMessage::new(name, "is longer than ports"))?);
+    let ranges = first_ports.into_iter().zip(last_ports).map(|(first, last)| PortRange::new(first, last));
+    let ranges = ranges
+        .collect::<Option<_>>()
+        .ok_or_else(|| InvalidMessage::new(name, "has a port below the first of its range"))?;
+    Ok((ports, ranges))
 }
 
 fn encode_via(Via { service, clusters }: &Via) -> wire::EgressVia {

@@ -40,6 +40,7 @@ fn egress_rule() -> EgressRule {
         hosts: vec![HostPattern::parse("db.example").unwrap()],
         addresses: vec!["2001:db8::/32".parse().unwrap()],
         ports: vec![5432],
+        port_ranges: vec![PortRange::new(11000, 11999).unwrap(), PortRange::new(20, 21).unwrap()],
         is_tcp: true,
         via: Some(Via {
             service: ServiceKey::parse("shop/db").unwrap(),
@@ -63,4 +64,19 @@ fn every_field_survives_the_round_trip() {
 fn an_unknown_mode_is_an_error() {
     let error = decode_access_policy(wire::AccessPolicy { mode: 9, ..Default::default() }).unwrap_err();
     assert_eq!(error.field, "access.mode");
+}
+
+#[test]
+fn a_proxy_without_port_ranges_allows_only_their_first_ports() {
+    let sent = encode_egress_rule(&EgressRule { ports: Vec::new(), ..egress_rule() });
+    let read = decode_egress_rule(wire::EgressRule { port_range_ends: Vec::new(), ..sent }).unwrap();
+    assert_eq!(Vec::from_iter((1..=u16::MAX).filter(|port| read.has_port(*port))), [20, 11000]);
+}
+
+#[test]
+fn a_range_without_a_lower_first_port_is_an_error() {
+    for (ports, port_range_ends) in [(vec![], vec![80]), (vec![81], vec![80]), (vec![80], vec![65536])] {
+        let message = wire::EgressRule { ports, port_range_ends, ..Default::default() };
+        assert_eq!(decode_egress_rule(message).unwrap_err().field, "rules.port_range_ends");
+    }
 }

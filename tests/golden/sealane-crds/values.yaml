@@ -1929,22 +1929,25 @@ data:
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: The TCP ports. A rule without hosts may omit them,
-                            and then allows all ports.
+                          description: The TCP ports, as numbers or as ranges such as
+                            11000-11999. A rule without hosts may omit them, and then
+                            allows all ports.
                           items:
+                            maxLength: 11
                             maximum: 65535
                             minimum: 1
-                            type: integer
+                            pattern: ^[0-9]{1,5}-[0-9]{1,5}$
+                            x-kubernetes-int-or-string: true
                           maxItems: 64
                           minItems: 1
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         protocol:
-                          description: With TCP, the hosts must be exact names, and the
-                            dialled address must belong to one of them. If protocol is
-                            not set, the hosts are compared with the TLS server name or
-                            the HTTP Host header.
+                          description: With TCP, DNS must have resolved a name that matches
+                            one of the hosts to the dialled address. If protocol is not
+                            set, the hosts are compared with the TLS server name or the
+                            HTTP Host header.
                           enum:
                           - TCP
                           nullable: true
@@ -1997,6 +2000,10 @@ data:
                       - message: addresses cannot be used with via, because an exit connects
                           only to hosts
                         rule: '!has(self.via) || !has(self.addresses)'
+                      - message: a port range cannot be used with via, because an exit
+                          has single ports
+                        rule: '!has(self.via) || !has(self.ports) || self.ports.all(port,
+                          type(port) == int)'
                     maxItems: 1000
                     type: array
                     x-kubernetes-list-type: atomic
@@ -3616,7 +3623,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-1aec90fc43
+  name: sealane-crds-be373b6e87
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane

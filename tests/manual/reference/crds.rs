@@ -67,6 +67,7 @@ fn type_name(schema: &Value) -> String {
         (Some(item), _) => format!("list of {}", type_name(item)),
         (_, Some(value)) => format!("map of {}", type_name(value)),
         _ if schema["format"] == "date-time" => "timestamp".to_owned(),
+        _ if schema["x-kubernetes-int-or-string"] == true => "integer or string".to_owned(),
         _ => text(&schema["type"]),
     }
 }

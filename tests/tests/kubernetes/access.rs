@@ -1,4 +1,4 @@
-//! Tests AccessPolicies through a real API server. An invalid policy is either rejected by the API server, or reported by
+//! Tests policies through a real API server. An invalid policy is either rejected by the API server, or reported by
 //! the agent and then denies all callers.
 
 use crate::agent_fixture::AgentFixture;
@@ -56,6 +56,35 @@ fn other_valid_policies() -> [Value; 5] {
         policy("gateway", &json!({"targetRef": {"kind": "Gateway", "name": "public"}, "rules": of_gateway})),
         policy("end-users", &json!({"rules": rules})),
     ]
+}
+
+#[test]
+fn the_egress_crd_takes_port_ranges_except_with_an_exit() {
+    with_plane("the_egress_crd_takes_port_ranges_except_with_an_exit", async |lab| {
+        let east = AgentFixture::new(lab).await?;
+        let plane = &east.plane;
+        plane
+            .apply(&std::fs::read_to_string(path("sealane-crds").join("files/egresspolicies.yaml"))?)
+            .await?;
+        plane.wait_for_crds().await?;
+        let direct = |ports: Value| json!({"hosts": ["*.db.example"], "ports": ports, "protocol": "TCP"});
+        let by_exit = |ports: Value| json!({"hosts": ["db.example"], "ports": ports, "via": {"service": "db", "clusters": ["west"]}});
+        let apply = async |rules: &[Value]| {
+            let mut object = policy("out", &json!({"rules": rules}));
+            object["kind"] = json!("EgressPolicy");
+            plane.apply(&object.to_string()).await
+        };
+        apply(&[direct(json!([5432, "11000-11999"])), by_exit(json!([443]))]).await?;
+        for (rule, expected) in [
+            (direct(json!([65536])), "less than or equal to 65535"),
+            (direct(json!(["https"])), "should match"),
+            (by_exit(json!([443, "8000-8999"])), "a port range cannot be used with via"),
+        ] {
+            let refusal = format!("{:#}", apply(&[rule]).await.err().context("nothing was refused")?);
+            ensure!(refusal.contains(expected), "{refusal}");
+        }
+        Ok(())
+    });
 }
 
 #[test]

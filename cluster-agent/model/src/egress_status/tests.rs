@@ -4,10 +4,10 @@ use sealane_core::labels::{INJECTED_MESH, INJECTED_UDP_REJECT};
 use serde_json::{Value, json};
 
 /// The reason of `Enforced` of a policy for a whole namespace, which has this pod and a policy for other pods.
-fn enforced(mut pod: Value) -> String {
+fn enforced(mut pod: Value, rules: &Value, proxies: &ProxyEgressGaps) -> String {
     let mut index = ClusterIndex::default();
     for (name, selector) in [("all", json!({})), ("other", json!({"matchLabels": {"app": "other"}}))] {
-        let object = json!({"metadata": {"namespace": "shop", "name": name}, "spec": {"podSelector": selector, "rules": []}});
+        let object = json!({"metadata": {"namespace": "shop", "name": name}, "spec": {"podSelector": selector, "rules": rules}});
         let (key, policy) =
             IndexedEgressPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
         assert!(policy.errors.is_empty(), "{:?}", policy.errors);
@@ -20,7 +20,7 @@ fn enforced(mut pod: Value) -> String {
     }
     let (key, pod) = PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut Vec::new()).unwrap().unwrap();
     index.pods.insert(key, pod);
-    let mut statuses = egress_statuses(&index, &ProxyEgressGaps::default(), &SharedProxyConfig::default());
+    let mut statuses = egress_statuses(&index, proxies, &SharedProxyConfig::default());
     statuses.pop_first().unwrap().1.conditions.remove(1).reason
 }
 
@@ -39,6 +39,15 @@ fn ways_around_the_proxy_in_a_pods_spec_are_reported() {
         ),
         (json!({"metadata": {"labels": labels}}), "TooManyLabels"),
     ] {
-        assert_eq!(enforced(pod.clone()), expected, "{pod}");
+        assert_eq!(enforced(pod.clone(), &json!([]), &ProxyEgressGaps::default()), expected, "{pod}");
+    }
+}
+
+#[test]
+fn a_proxy_without_port_ranges_is_outdated_only_for_a_policy_that_has_one() {
+    let proxies = ProxyEgressGaps { without_port_ranges: ["shop/a".to_owned()].into(), ..Default::default() };
+    for (port, expected) in [(json!(443), "Enforced"), (json!("8000-8999"), "OutdatedProxies")] {
+        let rules = json!([{"hosts": ["a.example"], "ports": [port]}]);
+        assert_eq!(enforced(json!({}), &rules, &proxies), expected);
     }
 }

@@ -4,7 +4,9 @@ use super::authz::DeniedCalls;
 use crate::index::IndexedPolicy;
 use sealane_core::name::PodKey;
 use sealane_proto::federation::v1::Hello;
-use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_TRAFFIC_POLICY_V2, has_feature};
+use sealane_proto::hello::{
+    FEATURE_EGRESS, FEATURE_EGRESS_PORT_RANGES, FEATURE_TRAFFIC_POLICY_V2, has_feature,
+};
 use sealane_proto::required_features;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -59,8 +61,11 @@ impl ProxyStatus {
     /// The value of `missing_features` for a proxy with this hello.
     #[must_use]
     pub fn features_missing_from(hello: &Hello) -> Vec<&'static str> {
-        let all =
-            required_features::WITH_CAPTURE.into_iter().chain([FEATURE_TRAFFIC_POLICY_V2, FEATURE_EGRESS]);
+        let all = required_features::WITH_CAPTURE.into_iter().chain([
+            FEATURE_TRAFFIC_POLICY_V2,
+            FEATURE_EGRESS,
+            FEATURE_EGRESS_PORT_RANGES,
+        ]);
         all.filter(|feature| !has_feature(hello, feature)).collect()
     }
 
@@ -68,6 +73,12 @@ impl ProxyStatus {
     #[must_use]
     pub fn lacks(&self, feature: &str) -> bool {
         self.missing_features.contains(&feature)
+    }
+
+    /// Whether the proxy enforces EgressPolicies, but not their port ranges.
+    #[must_use]
+    pub fn lacks_only_port_ranges(&self) -> bool {
+        self.lacks(FEATURE_EGRESS_PORT_RANGES) && !self.lacks(FEATURE_EGRESS)
     }
 
     /// The oldest kind of access rule that the proxy does not support.

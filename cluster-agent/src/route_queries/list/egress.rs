@@ -50,10 +50,12 @@ fn describe(index: &ClusterIndex, key: &PolicyKey, policy: &IndexedEgressPolicy)
 fn describe_rule(rule: &EgressRule) -> String {
     let mut destinations = TruncatedList::from_iter(&rule.hosts);
     rule.addresses.iter().for_each(|range| destinations.add(range));
-    let ports = match &rule.ports[..] {
-        [] => "all ports".to_owned(),
-        [port] => format!("port {port}"),
-        ports => format!("ports {}", TruncatedList::from_iter(ports)),
+    let mut listed = TruncatedList::from_iter(&rule.ports);
+    rule.port_ranges.iter().for_each(|range| listed.add(range));
+    let ports = match (&rule.ports[..], &rule.port_ranges[..]) {
+        ([], []) => "all ports".to_owned(),
+        ([port], []) => format!("port {port}"),
+        _ => format!("ports {listed}"),
     };
     let protocol = if rule.is_tcp { " (TCP)" } else { "" };
     let exit = rule

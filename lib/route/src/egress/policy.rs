@@ -2,6 +2,7 @@
 
 use crate::access::PolicyMode;
 use crate::hostname::HostPattern;
+use crate::port_range::PortRange;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 
@@ -25,9 +26,11 @@ pub struct EgressRule {
     pub hosts: Vec<HostPattern>,
     /// The address ranges.
     pub addresses: Vec<Cidr>,
-    /// The ports. A rule without hosts may have none, and then allows all.
+    /// The single ports. A rule without hosts may have neither ports nor port ranges, and then allows all.
     pub ports: Vec<u16>,
-    /// `protocol: TCP`: the hosts are exact names, and are compared with the names of the dialled address.
+    /// The port ranges. A rule with an exit has none.
+    pub port_ranges: Vec<PortRange>,
+    /// `protocol: TCP`: the hosts are compared with the names of the dialled address.
     pub is_tcp: bool,
     /// The exit that carries these connections. A rule with an exit has no addresses.
     pub via: Option<Via>,
@@ -37,7 +40,9 @@ impl EgressRule {
     /// Whether the rule applies to a port.
     #[must_use]
     pub fn has_port(&self, port: u16) -> bool {
-        self.ports.is_empty() || self.ports.contains(&port)
+        self.ports.is_empty() && self.port_ranges.is_empty()
+            || self.ports.contains(&port)
+            || self.port_ranges.iter().any(|range| range.contains(port))
     }
 }
 

@@ -8,6 +8,7 @@ use super::destination::{EgressDestination, HostName};
 use super::policy::{EgressPolicy, EgressRule, Via};
 use crate::access::PolicyMode;
 use crate::hostname::{HostMap, HostPattern};
+use crate::port_range::PortRange;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -114,8 +115,8 @@ impl EgressTable {
     pub fn needs_name(&self, destination: &EgressDestination<'_>) -> bool {
         let port = destination.port;
         self.enforced().any(|layer| match layer.find(destination) {
-            Some(found) => !found.policy.rules[found.index].is_tcp && layer.exit_ports.contains(&port),
-            None => layer.name_ports.contains(&port),
+            Some(found) => !found.policy.rules[found.index].is_tcp && layer.exit_ports.contains(port),
+            None => layer.name_ports.contains(port),
         })
     }
 
@@ -159,6 +160,24 @@ struct RuleIndex {
     rule: usize,
 }
 
+/// The ports that several rules list.
+#[derive(Debug, Clone, Default)]
+struct RulePorts {
+    single: BTreeSet<u16>,
+    ranges: BTreeSet<PortRange>,
+}
+
+impl RulePorts {
+    fn add(&mut self, rule: &EgressRule) {
+        self.single.extend(&rule.ports);
+        self.ranges.extend(&rule.port_ranges);
+    }
+
+    fn contains(&self, port: u16) -> bool {
+        self.single.contains(&port) || self.ranges.iter().any(|range| range.contains(port))
+    }
+}
+
 #[derive(Debug, Clone)]
 struct Layer {
     mode: PolicyMode,
@@ -167,9 +186,9 @@ struct Layer {
     address_rules: Vec<RuleIndex>,
     tcp_rules: Vec<RuleIndex>,
     /// The ports of the rules that match a claimed name.
-    name_ports: BTreeSet<u16>,
+    name_ports: RulePorts,
     /// The ports of those among them that have an exit.
-    exit_ports: BTreeSet<u16>,
+    exit_ports: RulePorts,
 }
 
 impl Layer {
@@ -178,7 +197,7 @@ impl Layer {
         policies.retain(|policy| policy.mode == mode);
         let (mut by_host, mut address_rules, mut tcp_rules) =
             (HostMap::<Vec<_>>::default(), Vec::new(), Vec::new());
-        let (mut name_ports, mut exit_ports) = (BTreeSet::new(), BTreeSet::new());
+        let (mut name_ports, mut exit_ports) = (RulePorts::default(), RulePorts::default());
         for (policy, EgressPolicy { rules, .. }) in policies.iter().enumerate() {
             for (index, rule) in rules.iter().enumerate() {
                 let at = RuleIndex { policy, rule: index };
@@ -191,8 +210,10 @@ impl Layer {
                 if rule.is_tcp {
                     tcp_rules.push(at);
                 } else if !rule.hosts.is_empty() {
-                    name_ports.extend(&rule.ports);
-                    exit_ports.extend(rule.ports.iter().filter(|_| rule.via.is_some()));
+                    name_ports.add(rule);
+                    if rule.via.is_some() {
+                        exit_ports.add(rule);
+                    }
                 }
             }
         }

@@ -4,8 +4,10 @@ use super::field_path::FieldPath;
 use super::reader::{PartialSpec, read, read_partial};
 use super::values::{List, Port, ValueError};
 use crate::access::PolicyMode;
+use crate::port_range::PortRange;
 use crate::validation::SpecError;
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 /// The most rules of one EgressPolicy.
@@ -32,9 +34,38 @@ pub struct EgressPolicySpec<Rule = EgressRuleSpec> {
 pub struct EgressRuleSpec {
     pub hosts: List<String, MAX_EGRESS_DESTINATIONS>,
     pub addresses: List<String, MAX_EGRESS_DESTINATIONS>,
-    pub ports: List<Port>,
+    pub ports: List<PortEntry>,
     pub protocol: Option<EgressProtocol>,
     pub via: Option<ViaSpec>,
+}
+
+/// An item of a rule's `ports`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortEntry {
+    /// A number.
+    Single(u16),
+    /// A text such as `11000-11999`.
+    Range(PortRange),
+}
+
+impl Serialize for PortEntry {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            PortEntry::Single(port) => serializer.serialize_u16(*port),
+            PortEntry::Range(range) => serializer.collect_str(range),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for PortEntry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Value::deserialize(deserializer)? {
+            Value::String(text) => PortRange::parse(&text)
+                .map(PortEntry::Range)
+                .ok_or_else(|| D::Error::custom(ValueError::PortRange)),
+            other => Port::deserialize(other).map(|port| PortEntry::Single(port.0)).map_err(D::Error::custom),
+        }
+    }
 }
 
 /// The `protocol` of a rule. A rule without one is for TLS and HTTP.

@@ -92,6 +92,9 @@ impl CrdField {
 fn examples(schema: &Value) -> Vec<Value> {
     match (schema["enum"].as_array(), schema["type"].as_str()) {
         (Some(values), _) => values.clone(),
+        _ if schema["x-kubernetes-int-or-string"] == true => {
+            vec![schema["minimum"].clone(), json!(format!("{}-{}", schema["minimum"], schema["maximum"]))]
+        }
         (_, Some("string")) => vec![json!("text")],
         (_, Some("integer")) => vec![schema["minimum"].clone(), schema["maximum"].clone()],
         (_, Some("array")) => examples(&schema["items"]).into_iter().map(|item| json!([item])).collect(),

@@ -13,6 +13,10 @@ pub const MAX_LIST_ITEMS: usize = 64;
 pub enum ValueError {
     #[error("{0} is not a port (1 to 65535)")]
     Port(i64),
+    #[error(
+        "must be a port number without quotes, or a range such as 11000-11999 with ports from 1 to 65535"
+    )]
+    PortRange,
     #[error("must have 1 to {0} bytes")]
     Length(usize),
     #[error("has {count} items; it must have 1 to {limit}, or be omitted")]

@@ -81,6 +81,22 @@ fn a_tcp_rule_believes_only_dns_and_waits_for_no_bytes() {
 }
 
 #[test]
+fn a_port_range_allows_only_its_own_ports() {
+    let (name, port_ranges) = (HostName::parse("a.example"), vec![PortRange::new(11000, 11999).unwrap()]);
+    for (rule, needs_name) in [(range("192.0.2.0/24"), false), (host("a.example"), true)] {
+        let rule = EgressRule { ports: Vec::new(), port_ranges: port_ranges.clone(), ..rule };
+        let table = EgressTable::new(vec![policy("shop/a", vec![rule])]);
+        for (port, is_allowed) in [(443, false), (10999, false), (11000, true), (11999, true), (12000, false)]
+        {
+            let unnamed = EgressDestination { port, ..UNNAMED };
+            let named = EgressDestination { claimed_name: name.as_ref(), ..unnamed };
+            assert_eq!(table.decide(&named).path.is_ok(), is_allowed, "{port}");
+            assert_eq!(table.needs_name(&unnamed), needs_name && is_allowed, "{port}");
+        }
+    }
+}
+
+#[test]
 fn a_namespace_can_only_narrow_the_ceiling() {
     let ceiling = policy("system/all", vec![host("*.example"), exit("bank.example", "exits/bank")]);
     let own = policy("shop/a", vec![host("a.example"), host("a.test"), exit("bank.example", "shop/bank")]);

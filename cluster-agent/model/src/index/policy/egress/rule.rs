@@ -5,7 +5,8 @@ use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::egress::{EgressRule, HostName, Via};
 use sealane_route::hostname::HostPattern;
 use sealane_route::spec::{
-    EgressProtocol, EgressRuleSpec, FieldPath, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, ValueError, ViaSpec,
+    EgressProtocol, EgressRuleSpec, FieldPath, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, PortEntry,
+    ValueError, ViaSpec,
 };
 use sealane_route::validation::SpecError;
 use serde_json::Value;
@@ -43,14 +44,25 @@ pub(super) fn parse_rules(
 
 fn parse_rule(path: &FieldPath, written: &Value, namespace: &Namespace) -> Result<EgressRule, SpecError> {
     let EgressRuleSpec { hosts, addresses, ports, protocol, via } = EgressRuleSpec::read(path, written)?;
-    let is_tcp = protocol == Some(EgressProtocol::Tcp);
-    let rule = EgressRule {
-        hosts: path.parse_each("hosts", &hosts, |text| host(text, is_tcp))?,
+    let mut rule = EgressRule {
+        hosts: path.parse_each("hosts", &hosts, host)?,
         addresses: path.parse_each("addresses", &addresses, address_range)?,
-        ports: ports.iter().map(|port| port.0).collect(),
-        is_tcp,
+        ports: Vec::new(),
+        port_ranges: Vec::new(),
+        is_tcp: protocol == Some(EgressProtocol::Tcp),
         via: via.map(|via| parse_via(&path.field("via"), &via, namespace)).transpose()?,
     };
+    for (at, entry) in ports.iter().enumerate() {
+        match *entry {
+            PortEntry::Single(port) => rule.ports.push(port),
+            // Also, an older proxy would let another rule allow the rest of the range without the exit.
+            PortEntry::Range(_) if rule.via.is_some() => {
+                let reason = "a range cannot be used with via, because an exit has single ports";
+                return Err(path.field("ports").item(at).error(reason));
+            }
+            PortEntry::Range(range) => rule.port_ranges.push(range),
+        }
+    }
     if hosts.is_empty() && addresses.is_empty() {
         return Err(path.error("needs hosts or addresses"));
     }
@@ -65,17 +77,15 @@ fn parse_rule(path: &FieldPath, written: &Value, namespace: &Namespace) -> Resul
     Ok(rule)
 }
 
-fn host(text: &str, is_tcp: bool) -> Result<HostPattern, ValueError> {
+fn host(text: &str) -> Result<HostPattern, ValueError> {
     if text.parse::<IpAddr>().is_ok() {
         return Err(ValueError::Expected("a DNS name; list an IP address under addresses"));
     }
-    let wildcard_suffix = text.strip_prefix("*.");
-    if is_tcp && wildcard_suffix.is_some() {
-        return Err(ValueError::Expected("an exact name, because the rule has protocol: TCP"));
-    }
     let expected =
         ValueError::Expected("a DNS name without a port, such as api.example.com or *.example.com");
-    HostName::parse(wildcard_suffix.unwrap_or(text)).and(HostPattern::parse(text).ok()).ok_or(expected)
+    HostName::parse(text.strip_prefix("*.").unwrap_or(text))
+        .and(HostPattern::parse(text).ok())
+        .ok_or(expected)
 }
 
 fn parse_via(path: &FieldPath, via: &ViaSpec, namespace: &Namespace) -> Result<Via, SpecError> {

@@ -18,7 +18,12 @@ fn a_mistake_names_its_field_and_drops_all_rules_but_not_the_mode() {
         (json!({"hosts": ["*"], "ports": [443]}), ".hosts[0]: must be a DNS name without"),
         (json!({"hosts": ["*.2.1"], "ports": [443]}), ".hosts[0]: must be a DNS name without"),
         (json!({"hosts": ["192.0.2.1"], "ports": [443]}), ".hosts[0]: must be a DNS name; list"),
-        (json!({"hosts": ["*.example"], "ports": [22], "protocol": "TCP"}), ".hosts[0]: must be an exact"),
+        (json!({"hosts": ["a.example"], "ports": [22, "9-8"]}), ".ports[1]: must be a port number"),
+        (json!({"hosts": ["a.example"], "ports": [0]}), ".ports[0]: 0 is not a port"),
+        (
+            json!({"hosts": ["a.example"], "ports": [22, "8-9"], "via": via}),
+            ".ports[1]: a range cannot be used with via",
+        ),
         (json!({"hosts": ["a.example"], "ports": [53], "protocol": "UDP"}), ".protocol: must be TCP"),
         (json!({"hosts": ["a.example"], "ports": [443], "via": null}), ".via: has no value"),
         (
@@ -39,6 +44,26 @@ fn a_mistake_names_its_field_and_drops_all_rules_but_not_the_mode() {
     {
         let (_, policy) = reduce("shop", &spec);
         assert_eq!((policy.mode, policy.errors.len()), (PolicyMode::Enforce, errors), "{spec}");
+    }
+}
+
+#[test]
+fn a_tcp_rule_may_have_a_wildcard_host_and_a_port_range() {
+    let rule = json!({"hosts": ["*.db.example"], "ports": [5432, "11000-11999"], "protocol": "TCP"});
+    let (key, policy) = reduce("shop", &json!({"rules": [rule]}));
+    assert_eq!(policy.errors, [""; 0]);
+    let mut index = ClusterIndex::default();
+    index.apply(IndexChange::Put(IndexedObject::EgressPolicy(key, policy)));
+    let table = index.egress_from(&"shop".parse().unwrap(), &PodLabels::default());
+    for (name, port, is_allowed) in [
+        ("eu.db.example", 5432, true),
+        ("a.eu.db.example", 11500, true),
+        ("eu.db.example", 12000, false),
+        ("db.example", 5432, false),
+    ] {
+        let dns_names = &[HostName::parse(name).unwrap()];
+        let to = EgressDestination { address: None, port, claimed_name: None, dns_names };
+        assert_eq!(table.decide(&to).path.is_ok(), is_allowed, "{name}:{port}");
     }
 }
 
