@@ -8,14 +8,14 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::text::name_list;
 use sealane_core::time::Millis;
 use sealane_route::egress::RuleTarget;
+use sealane_route::spec::{
+    AccessRuleSpec, EgressProtocol, EgressRuleSpec, MAX_LIST_ITEMS, Port, PortEntry, ViaSpec, to_json,
+};
 use sealane_trust::clock::rfc3339;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
-
-/// The maximum length of a list in an AccessPolicy, and of an egress rule's ports.
-pub(super) const MAX_LIST_ITEMS: usize = 64;
 
 #[derive(Clone)]
 pub(super) struct SuggestedRule {
@@ -75,11 +75,16 @@ pub(super) fn access_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
     for ((pattern, ports), callers) in groups {
         for callers in callers.chunks(MAX_LIST_ITEMS) {
             let (clusters, evidence): (Vec<_>, Vec<_>) = callers.iter().cloned().unzip();
-            let mut fields = json!({"identities": [pattern]});
-            if clusters.iter().all(Option::is_some) {
-                fields["clusters"] = json!(clusters);
-            }
-            rules.extend(with_ports(&SuggestedRule { evidence, fields }, ports));
+            // A caller from a foreign mesh has no cluster.
+            let clusters: Option<Vec<String>> = clusters.into_iter().map(|it| it.cloned()).collect();
+            let spec = AccessRuleSpec {
+                identities: vec![pattern.clone()].into(),
+                clusters: clusters.unwrap_or_default().into(),
+                ..AccessRuleSpec::default()
+            };
+            rules.extend(with_ports(&evidence, ports, |ports| {
+                to_json(&AccessRuleSpec { ports: ports.iter().copied().map(Port).collect(), ..spec.clone() })
+            }));
         }
     }
     rules
@@ -103,17 +108,26 @@ impl<'a> RuleDestination<'a> {
     }
 
     /// Uses only the forms that agents and proxies of 0.4 know.
-    fn fields(&self) -> Value {
-        let mut fields = match &self.target {
-            RuleTarget::Address(IpAddr::V4(address)) => json!({"addresses": [format!("{address}/32")]}),
-            RuleTarget::Address(IpAddr::V6(address)) => json!({"addresses": [format!("{address}/128")]}),
-            RuleTarget::Host { name, is_tcp: false } => json!({"hosts": [name.as_str()]}),
-            RuleTarget::Host { name, is_tcp: true } => json!({"hosts": [name.as_str()], "protocol": "TCP"}),
+    fn spec(&self, ports: &[u16]) -> EgressRuleSpec {
+        let mut spec = EgressRuleSpec {
+            ports: ports.iter().copied().map(PortEntry::Single).collect(),
+            via: self.via.map(|via| ViaSpec {
+                service: Some(via.service.clone()),
+                clusters: via.clusters.clone().into(),
+            }),
+            ..EgressRuleSpec::default()
         };
-        if let Some(via) = self.via {
-            fields["via"] = json!(via);
+        match &self.target {
+            RuleTarget::Address(IpAddr::V4(address)) => spec.addresses = vec![format!("{address}/32")].into(),
+            RuleTarget::Address(IpAddr::V6(address)) => {
+                spec.addresses = vec![format!("{address}/128")].into()
+            }
+            RuleTarget::Host { name, is_tcp } => {
+                spec.hosts = vec![name.to_string()].into();
+                spec.protocol = is_tcp.then_some(EgressProtocol::Tcp);
+            }
         }
-        fields
+        spec
     }
 }
 
@@ -127,9 +141,9 @@ pub(super) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
         }
     }
     let rules = destinations.iter().flat_map(|(destination, hosts)| {
-        let evidence = hosts.iter().map(|(host, evidence)| format!("{host}: {evidence}")).collect();
+        let evidence: Vec<_> = hosts.iter().map(|(host, evidence)| format!("{host}: {evidence}")).collect();
         let ports = hosts.values().flat_map(|evidence| &evidence.ports).copied().collect();
-        with_ports(&SuggestedRule { evidence, fields: destination.fields() }, &ports)
+        with_ports(&evidence, &ports, |ports| to_json(&destination.spec(ports)))
     });
     rules.collect()
 }
@@ -159,11 +173,12 @@ pub(super) fn caveat_notes(calls: &[&SeenCall]) -> Vec<String> {
     notes.collect()
 }
 
-fn with_ports(rule: &SuggestedRule, ports: &BTreeSet<u16>) -> Vec<SuggestedRule> {
-    let with = |ports: &[&u16]| {
-        let mut rule = rule.clone();
-        rule.fields["ports"] = json!(ports);
-        rule
-    };
-    Vec::from_iter(ports.range(1..)).chunks(MAX_LIST_ITEMS).map(with).collect()
+/// As many rules as the ports need. `fields` writes the rule for some of them.
+fn with_ports(
+    evidence: &[String],
+    ports: &BTreeSet<u16>,
+    fields: impl Fn(&[u16]) -> Value,
+) -> Vec<SuggestedRule> {
+    let rule = |ports: &[u16]| SuggestedRule { evidence: evidence.to_vec(), fields: fields(ports) };
+    Vec::from_iter(ports.range(1..).copied()).chunks(MAX_LIST_ITEMS).map(rule).collect()
 }

@@ -1,16 +1,15 @@
 //! Groups a namespace's workloads into suggested policies, and writes them as YAML with comments. Pure.
 
 use super::names::{NAME_LABELS, application, selector};
-use super::rules::{MAX_LIST_ITEMS, SuggestedRule, access_rules, caveat_notes, date, egress_rules};
+use super::rules::{SuggestedRule, access_rules, caveat_notes, date, egress_rules};
 use sealane_api::observed_calls::{CallCoverage, Peer, SeenCall, WorkloadCalls, WorkloadKind};
 use sealane_core::text::{name_list, one_line};
+use sealane_route::spec::{MAX_EGRESS_RULES, MAX_LIST_ITEMS};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 const API_VERSION: &str = "sealane.dev/v1alpha1";
-/// The maximum number of rules in an EgressPolicy.
-const MAX_EGRESS_RULES: usize = 1_000;
 
 /// What one policy applies to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
