@@ -31,6 +31,8 @@ pub const FEATURE_LOCAL_CALLS: &str = "local-calls";
 pub const FEATURE_REQUIRES_MESH: &str = "requires-mesh";
 /// The sidecar has a mesh configuration from an earlier stream.
 pub const FEATURE_HAS_MESH_CONFIG: &str = "has-mesh-config";
+/// The proxy knows the EgressPolicies of its pod from an earlier stream, or that there are none.
+pub const FEATURE_HAS_EGRESS_POLICIES: &str = "has-egress-policies";
 /// The proxy is a worker of the node proxy. It needs its mesh configuration before its pod counts as meshed, and after.
 pub const FEATURE_NODE_WORKER: &str = "node-worker";
 /// The supervisor finds the addresses of a new pod itself, before the kubelet has published them.
