@@ -19,7 +19,7 @@ spec:
 apiVersion: sealane.dev/v1alpha1
 kind: AccessPolicy
 metadata: {name: callers, namespace: shop}
-spec: {rules: [{clusters: [east, esat]}]}
+spec: {rules: [{clusters: [east, esat]}, {deny: {identities: ['spiffe://cluster.local/ns/shop/sa/client']}}]}
 ";
 
 /// `west` exports `shop/cart` and `shop/cart-v2`. A caller in `east` reaches `shop/cart` at `address`.
@@ -39,6 +39,7 @@ pub(super) async fn check(
         "names the cluster wset, which is not in the federation (did you mean west?)",
         "TrafficPolicy shop/cart injects a delay of 1ms into 10 % of the requests",
         "AccessPolicy shop/callers names the cluster esat",
+        "AccessPolicy shop/callers names the identity spiffe://cluster.local/ns/shop/sa/client",
     ];
     wait::until_true("each mistake is one problem", WAIT_TIMEOUT, async || {
         let (_, text) = run(lab, federation, "status").await?;
@@ -64,6 +65,9 @@ pub(super) async fn check(
     let settings =
         ["clusters: wset, then east", "allow callers in the cluster east, esat", expected[3], expected[5]];
     expect(lab, federation, "policies shop/cart", 0, &settings).await?;
+    let of_identity =
+        [expected[6], "Enforced=False (DenyMatchesNobody", "ResolvedRefs=False (UnknownTrustDomain)"];
+    expect(lab, federation, "policies shop/cart", 0, &of_identity).await?;
     for filter in ["--cluster east", "-n bank"] {
         expect(lab, federation, &format!("policies {filter}"), 0, &["no policies found"]).await?;
     }
