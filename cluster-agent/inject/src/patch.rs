@@ -14,8 +14,8 @@ use super::{
 use sealane_agent_identity::roots_config_map;
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UID, PROXY_CONTAINER,
-    STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, EXCLUDE_CIDRS_ANNOTATION, EXCLUDE_PORTS_ANNOTATION, INJECTED_MESH,
+    INJECTED_UDP_REJECT, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
@@ -118,6 +118,14 @@ pub(super) fn inject(
         // callers dial them directly, and an AccessPolicy's status lists pods that have such ports.
         let ports: Vec<String> = options.open_ports.iter().map(ToString::to_string).collect();
         annotations.push((OPEN_PORTS, ports.join(",")));
+    }
+    // Copy the outbound exclusions too: an EgressPolicy's status must list the pod also after its namespace has dropped them.
+    let exclusions = [
+        (EXCLUDE_PORTS_ANNOTATION, Vec::from_iter(options.excluded_ports.iter().map(ToString::to_string))),
+        (EXCLUDE_CIDRS_ANNOTATION, Vec::from_iter(options.excluded_ranges.iter().map(ToString::to_string))),
+    ];
+    for (name, values) in exclusions.into_iter().filter(|(_, values)| options.meshed && !values.is_empty()) {
+        annotations.push((name, values.join(",")));
     }
     let mut changes = annotate(pod, &annotations);
     // The projected token volume needs a ServiceAccount. The ServiceAccount admission plugin sets `default`, unless the

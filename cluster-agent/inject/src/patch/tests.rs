@@ -244,6 +244,21 @@ fn meshed_pod_gets_the_excluded_inbound_ports_without_inbound_capture() {
     }
 }
 
+#[test]
+fn meshed_pod_gets_the_outbound_exclusions_of_its_namespace() {
+    let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app"}]}});
+    let options = InjectOptions {
+        meshed: true,
+        excluded_ports: vec!["25".parse().unwrap(), "443".parse().unwrap()],
+        excluded_ranges: vec!["192.0.2.0/24".parse().unwrap()],
+        ..inject_options()
+    };
+    let done = patched(&pod, &inject(&pod, &options, (CapturePlan::Redirect(&[], None), None), &settings()));
+    let copied = ["sealane.dev/exclude-ports", "sealane.dev/exclude-cidrs"]
+        .map(|name| &done["metadata"]["annotations"][name]);
+    assert_eq!(copied, ["25,443", "192.0.2.0/24"]);
+}
+
 /// A pod with inbound capture and the agent's own image, whose application has these resources.
 fn with_agent_image(resources: &Value) -> Value {
     let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app", "resources": resources}]}});
