@@ -508,6 +508,9 @@ const IGNORED_CORE_KINDS: [&str; 10] = [
     "ServiceAccount",
 ];
 
+/// The kind of Gateway API that the agent ignores, although its name is similar to one that it reads.
+const IGNORED_GATEWAY_KIND: &str = "UDPRoute";
+
 impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
     /// remove an object.
@@ -529,10 +532,6 @@ impl DocumentHeader {
                     "apiVersion",
                     format!("must be sealane.dev/v1alpha1 for a {kind}"),
                 ));
-            }
-            (version, kind) if version.starts_with(GATEWAY_GROUP) && self.resembles_route() => {
-                let field = if ObjectKind::parse(kind).is_some() { "apiVersion" } else { "kind" };
-                return Err(FieldError::new(field, format!("{version} has no {kind:?}")));
             }
             (_, kind) if self.resembles_policy() => {
                 let reason = format!(
@@ -566,6 +565,10 @@ impl DocumentHeader {
             (version, _) if version != "v1" && ["v1", "core/v1"].contains(&&*version.to_lowercase()) => {
                 return Err(FieldError::new("apiVersion", format!("{version:?} must be written v1")));
             }
+            (version, kind) if self.resembles_read_kind() => {
+                let field = if Kind::parse(kind).is_some() { "apiVersion" } else { "kind" };
+                return Err(FieldError::new(field, format!("{version} has no {kind:?}")));
+            }
             _ => {}
         }
         Ok(None)
@@ -585,12 +588,27 @@ impl DocumentHeader {
         is_read.then_some(kind)
     }
 
-    /// Whether the kind is that of a route, in any letter case or in the plural.
-    fn resembles_route(&self) -> bool {
-        let written = self.kind.to_lowercase();
-        ObjectKind::ALL
-            .iter()
-            .any(|kind| written.trim_end_matches(['s', '.']) == kind.as_str().to_lowercase())
+    /// Whether the header is a misspelling of a kind that the agent reads: a similar name in the kind's API group, or its
+    /// name in a similar group.
+    fn resembles_read_kind(&self) -> bool {
+        let is_other_kind = |kind: Kind| !kind.is_read_from_manifests();
+        if self.kind == IGNORED_GATEWAY_KIND || Kind::parse(&self.kind).is_some_and(is_other_kind) {
+            return false;
+        }
+        let (name, api_version) = (self.kind.to_lowercase(), self.api_version.to_lowercase());
+        let group = api_version.split('/').next().unwrap_or_default();
+        let is_near =
+            |kind: Kind| is_likely_typo(&name, &kind.name().to_lowercase()) || name == kind.plural();
+        Kind::ALL.into_iter().filter(|kind| kind.is_read_from_manifests() && kind.is_custom()).any(|kind| {
+            if kind.name().eq_ignore_ascii_case(&name) {
+                // A TrafficPolicy is easily given the `apiVersion` of the routes beside it.
+                group.starts_with(kind.group())
+                    || is_likely_typo(group, kind.group())
+                    || group == GATEWAY_GROUP
+            } else {
+                group.starts_with(kind.group()) && is_near(kind)
+            }
+        })
     }
 
     fn is_sealane_group(&self) -> bool {
@@ -669,5 +687,48 @@ impl DocumentHeader {
         };
         let namespace = non_empty(namespace.as_deref()).unwrap_or("default");
         IndexedObjectKey::new(kind, namespace, non_empty(Some(name))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn invalid_field(api_version: &str, kind: &str) -> Option<String> {
+        let text = format!("apiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: web}}\nspec: {{}}\n");
+        match parse_document(&text, false) {
+            ParsedDocument::Invalid { field, .. } => Some(field),
+            ParsedDocument::Valid(..) | ParsedDocument::Ignored { .. } => None,
+        }
+    }
+
+    #[test]
+    fn misspelled_kind_or_group_is_an_error_for_every_kind() {
+        let mut skipped = Vec::new();
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.is_read_from_manifests()) {
+            let (api_version, name) = (kind.api_version(kind.versions()[0]), kind.name());
+            let names = [name.to_uppercase(), kind.plural().to_owned(), name[..name.len() - 1].to_owned()];
+            let wrong =
+                names.iter().filter(|name| invalid_field(&api_version, name).as_deref() != Some("kind"));
+            skipped.extend(wrong.map(|name| format!("{api_version} {name}")));
+            let groups = [kind.group().to_owned(), api_version.replacen('a', "", 1)];
+            let wrong =
+                groups.iter().filter(|group| kind.is_custom() && invalid_field(group, name).is_none());
+            skipped.extend(wrong.map(|group| format!("{group} {name}")));
+        }
+        assert_eq!(skipped, Vec::<String>::new());
+    }
+
+    #[test]
+    fn similar_kinds_of_other_projects_are_skipped() {
+        for (api_version, kind) in [
+            ("gateway.networking.k8s.io/v1alpha2", "UDPRoute"),
+            ("gateway.networking.x-k8s.io/v1alpha1", "XListenerSet"),
+            ("networking.istio.io/v1", "Gateway"),
+            ("multicluster.x-k8s.io/v1beta1", "ServiceImport"),
+            ("serving.knative.dev/v1", "Service"),
+        ] {
+            assert_eq!(invalid_field(api_version, kind), None, "{api_version} {kind}");
+        }
     }
 }
