@@ -3,8 +3,8 @@
 //! While no agent answers, the API server applies the same rule: see the chart's `require-proxy.yaml`.
 
 use super::options::{NamespaceMetadata, requested_mode};
-use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::index::policy::{PodLabels, PodMtlsMode};
+use sealane_agent_model::index::{ClusterIndex, KindKnowledge};
 use sealane_core::labels::{MIRROR_ANNOTATION, MeshMode};
 use sealane_core::name::Namespace;
 use sealane_route::access::PolicyMode;
@@ -50,7 +50,7 @@ impl ProxyRequirement {
         let mut egress = index.egress_policies_of(namespace, &labels).into_iter();
         match egress.find(|(_, policy)| policy.mode == PolicyMode::Enforce) {
             Some((policy, _)) => Some(Self::EgressPolicy(policy.to_string())),
-            None => index.is_egress_unlisted.then_some(Self::UnknownPolicies),
+            None => (index.egress_knowledge == KindKnowledge::Unknown).then_some(Self::UnknownPolicies),
         }
     }
 

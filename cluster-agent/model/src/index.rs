@@ -13,6 +13,7 @@ mod inbound_capture;
 mod ingress;
 mod injection;
 mod ip_owners;
+mod knowledge;
 pub mod last_applied;
 mod lenient;
 mod lookup_ranges;
@@ -49,6 +50,7 @@ pub use inbound_capture::{CaptureRequirement, INBOUND_CAPTURE_PORTS};
 pub use ingress::{IngressIndex, IngressSync, IngressVersions};
 pub use injection::PodInjectionState;
 pub use ip_owners::{WorkloadIdentity, WorkloadsByAddress};
+pub use knowledge::KindKnowledge;
 pub use lenient::LenientDeserialize;
 pub use lookup_ranges::MAX_LOOKUP_RANGES;
 pub(crate) use lookup_ranges::covering_ranges;
@@ -359,8 +361,8 @@ pub struct ClusterIndex {
     pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
     /// The cluster's EgressPolicies, by key.
     pub egress_policies: BTreeMap<PolicyKey, Arc<IndexedEgressPolicy>>,
-    /// Whether the agent runs without a list of them, because it lacks their CRD or the permission.
-    pub is_egress_unlisted: bool,
+    /// Whether those are all of them.
+    pub egress_knowledge: KindKnowledge,
     /// The cluster's routes, TrafficPolicies and ReferenceGrants.
     pub routing: RoutingObjects,
     /// The cluster's Gateways, with their routes and certificates.

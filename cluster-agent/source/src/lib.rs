@@ -5,8 +5,8 @@
 //! `manifests` reads a directory of YAML. `kubernetes` lists and watches each kind of object (ADR 26), and feeds all
 //! streams into one synchronous cache.
 //!
-//! Invariant: an object that the agent cannot read still counts as present. It is gone only when a DELETE event or a
-//! complete list says so. No private key is in an error or in the backup of a manifest.
+//! Invariant: an object that the agent cannot read still counts as present. It is gone only when a DELETE event, a
+//! complete list or an absent CRD says so. No private key is in an error or in the backup of a manifest.
 
 pub mod kubernetes;
 pub mod manifests;
@@ -14,8 +14,11 @@ mod status;
 
 pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
-use sealane_agent_model::index::{IndexChange, IndexedEgressPolicy, IndexedPolicy, IngressSync};
+use sealane_agent_model::index::{
+    IndexChange, IndexedEgressPolicy, IndexedPolicy, IngressSync, KindKnowledge,
+};
 use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
+use sealane_core::kind::Kind;
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -39,16 +42,8 @@ pub enum SourceEvent {
     Unlisted(UnlistedKinds),
 }
 
-/// The optional kinds for which "not listed" must not count as "there are none".
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UnlistedKinds {
-    /// Whether the EgressPolicies are not listed.
-    pub egress_policies: bool,
-    /// Whether the ForeignMeshes are not listed.
-    pub foreign_meshes: bool,
-}
-
-const FOREIGN_MESHES_RESOURCE: &str = "foreignmeshes.sealane.dev";
+/// The kinds of the mesh whose objects the agent does not know completely.
+pub type UnlistedKinds = BTreeMap<Kind, KindKnowledge>;
 
 /// The kinds that cannot be read, with the reasons.
 pub type UnreadableKinds = BTreeMap<&'static str, String>;

@@ -1,7 +1,8 @@
 //! The source's status: whether the initial sync is complete, and which objects have errors.
 
-use super::{FOREIGN_MESHES_RESOURCE, SourceProblem, UnlistedKinds, UnreadableKinds, by_service, manifests};
+use super::{SourceProblem, UnlistedKinds, UnreadableKinds, by_service, manifests};
 use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason, ReportText};
+use sealane_core::kind::Kind;
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +99,8 @@ impl SourceStatusPublisher {
 
     /// Publishes the kinds that the agent runs without having listed.
     pub fn unlisted(&self, kinds: UnlistedKinds) {
-        self.sync_state.send_if_modified(|sync_state| replace(&mut sync_state.unlisted, kinds) != kinds);
+        self.sync_state
+            .send_if_modified(|sync_state| replace(&mut sync_state.unlisted, kinds) != sync_state.unlisted);
     }
 
     /// Publishes all current object problems.
@@ -159,8 +161,8 @@ impl SourceSyncState {
     #[must_use]
     pub fn has_all_foreign_meshes(&self) -> bool {
         self.ready
-            && !self.unlisted.foreign_meshes
-            && self.unreadable(FOREIGN_MESHES_RESOURCE).is_none()
+            && !self.unlisted.contains_key(&Kind::ForeignMesh)
+            && self.unreadable(Kind::ForeignMesh.resource()).is_none()
             && self.unreadable(manifests::DIRECTORY).is_none()
             && self.problems.iter().all(|problem| problem.object.is_some())
     }

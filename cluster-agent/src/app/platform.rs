@@ -240,9 +240,10 @@ impl AgentPlatform {
                 let files = files.map_err(|source| StateError::Io { what: "use", path, source })?;
                 tasks.spawn(sealane_agent_source::manifests::run(files, events));
             }
-            AgentPlatform::Kubernetes { client, restored, .. } => {
+            AgentPlatform::Kubernetes { client, args, restored } => {
                 tasks.spawn(sealane_agent_source::kubernetes::run(
                     client.clone(),
+                    SecretKeyStore::new(client.clone(), &args.namespace),
                     restored.subscribe(),
                     ingress,
                     events,

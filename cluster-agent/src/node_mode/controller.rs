@@ -7,7 +7,7 @@ use sealane_agent_k8s::describe_api_error;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::worker_condition::PodTarget;
-use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation};
+use sealane_agent_model::index::{ClusterIndex, KindKnowledge, NodeProxyInstallation};
 use sealane_agent_source::SourceSyncState;
 use sealane_core::name::PodKey;
 use sealane_core::node_mode::NODE_PROXY;
@@ -41,7 +41,7 @@ const DRAINING_COMPONENT: &str = "node-proxy-draining";
 pub(crate) struct NodeModeController {
     pub(super) client: Client,
     pub(super) index: Arc<RwLock<ClusterIndex>>,
-    /// `None` until the pods and the DaemonSet are known.
+    /// `None` until the pods, the EgressPolicies and the DaemonSet are known.
     pub(super) assignments: watch::Sender<Option<Arc<NodeAssignments>>>,
     pub(super) stop: CancellationToken,
 }
@@ -134,8 +134,14 @@ impl NodeModeController {
             if sync_state.borrow().not_synced_reason().is_none()
                 && installation != NodeProxyInstallation::Unknown
             {
-                let found = NodeAssignments::of(&self.index.read().unwrap_or_else(PoisonError::into_inner));
-                watch_ext::send_if_changed(&self.assignments, Some(Arc::new(found)));
+                let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+                // Assignments without the EgressPolicies would remove the rules for DNS and UDP from running pods.
+                if index.egress_knowledge != KindKnowledge::Unknown {
+                    watch_ext::send_if_changed(
+                        &self.assignments,
+                        Some(Arc::new(NodeAssignments::of(&index))),
+                    );
+                }
             }
             sleep(began.elapsed() * SCAN_PAUSE_FACTOR).await;
             let is_empty = self.assignments.borrow().as_deref() == Some(&NodeAssignments::default());
@@ -181,4 +187,32 @@ impl NodeModeController {
 
 pub(super) fn target<'a>(key: &'a PodKey, uid: &'a str) -> PodTarget<'a> {
     PodTarget { namespace: key.namespace.as_str(), name: &key.name, uid }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_agent_source::SourceStatusPublisher;
+
+    #[tokio::test(start_paused = true)]
+    async fn supervisors_get_no_pods_while_the_egress_policies_are_unknown() {
+        let unused = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            std::future::pending::<Result<http::Response<kube::client::Body>, std::io::Error>>()
+        });
+        let controller = NodeModeController::new(
+            Client::new(unused, "shop"),
+            Arc::default(),
+            false,
+            CancellationToken::new(),
+        );
+        let source = SourceStatusPublisher::default();
+        source.ready();
+        for (knowledge, has_assignments) in [(KindKnowledge::Unknown, false), (KindKnowledge::Complete, true)]
+        {
+            controller.index.write().unwrap().egress_knowledge = knowledge;
+            let scan = controller.scan(source.sync_state(), watch::channel(()).1);
+            timeout(RESYNC_INTERVAL, scan).await.unwrap_err();
+            assert_eq!(controller.assignments.borrow().is_some(), has_assignments);
+        }
+    }
 }

@@ -4,6 +4,7 @@
 //! proxy gets the latest values when it is ready, so it costs one buffered delta.
 
 mod authorizers;
+mod egress;
 mod ingress;
 mod role;
 
@@ -469,9 +470,10 @@ impl ConfigService {
         ingress::check_size(delta)
     }
 
-    /// Fails if a proxy has lost the right to its role, or is no longer at the locality that it was told.
+    /// Fails if a proxy has lost the right to its role, must wait for its EgressPolicies, or is no longer at the locality that it was told.
     fn check_admission(&self, proxy: &ConnectedProxy, locality: &Locality) -> Result<(), Refusal> {
         self.authorize_role(&proxy.spiffe_id, &proxy.role).or_else(ignore_deleted_pod)?;
+        self.require_egress_policies(proxy)?;
         if self.locality(&proxy.role).is_some_and(|now| now != *locality) {
             return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
         }

@@ -19,6 +19,8 @@ pub(super) enum TrafficQueryError {
     HostLocal(std::net::IpAddr),
     #[error("no meshed pod matches, and EgressPolicies restrict only meshed pods")]
     NoMeshedPod,
+    #[error("the agent cannot list EgressPolicies; `sealane status` says why")]
+    UnknownEgressPolicies,
     #[error("a policy cannot be read: {0}")]
     UnreadablePolicy(#[from] serde_json::Error),
     #[error("a policy is invalid: {0}")]

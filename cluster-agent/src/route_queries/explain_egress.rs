@@ -3,7 +3,7 @@
 //! The agent resolves no name, because a pod may get other answers. A verdict that depends on them is conditional.
 
 use super::error::TrafficQueryError;
-use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::index::{ClusterIndex, KindKnowledge};
 use sealane_api::egress::{EgressCheck, EgressOutcome, EgressReport, EgressRequest, OutsideTarget};
 use sealane_route::access::PolicyMode;
 use sealane_route::egress::{
@@ -35,6 +35,9 @@ impl EgressExplainer<'_> {
         }
         if self.is_in_cluster(&request.destination) {
             return Err(TrafficQueryError::NotOutside(request.destination.host()));
+        }
+        if self.index.egress_knowledge == KindKnowledge::Unknown {
+            return Err(TrafficQueryError::UnknownEgressPolicies);
         }
         let (mut checks, unmeshed) = self.check_pods(request);
         if checks.is_empty() {

@@ -258,6 +258,10 @@ impl SavedConfig {
         self.ingress.as_ref()
     }
 
+    pub(crate) fn has_egress_policies(&self) -> bool {
+        self.sections.own_egress.is_some()
+    }
+
     pub(crate) fn has_mesh(&self) -> bool {
         self.sections.mesh.is_some()
     }

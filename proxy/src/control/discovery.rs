@@ -21,7 +21,7 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
-use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
+use sealane_proto::hello::{FEATURE_HAS_EGRESS_POLICIES, FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{Backoff, Jitter};
@@ -202,11 +202,14 @@ impl DiscoveryClient {
         Ok(replies)
     }
 
-    /// Tells the agent about `--mesh`, so that it keeps answering lookups after the pod leaves the mesh.
+    /// Tells the agent about `--mesh`, so that it keeps answering lookups after the pod leaves the mesh. An agent that cannot list
+    /// EgressPolicies serves only a proxy that has some already.
     fn hello_with_mesh_features(&self) -> wire::ProxyHello {
         let mut message = self.hello.clone();
+        let features = &mut message.hello.get_or_insert_default().features;
+        features
+            .extend(self.applier.saved.has_egress_policies().then(|| FEATURE_HAS_EGRESS_POLICIES.to_owned()));
         if self.applier.saved.requires_mesh {
-            let features = &mut message.hello.get_or_insert_default().features;
             features.push(FEATURE_REQUIRES_MESH.to_owned());
             features.extend(self.applier.saved.has_mesh().then(|| FEATURE_HAS_MESH_CONFIG.to_owned()));
         }

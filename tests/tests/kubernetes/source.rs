@@ -3,6 +3,8 @@
 
 use crate::agent_fixture::{AgentFixture, endpoints, lease_holder, unavailable};
 use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::wait::until_true;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::control_plane::with_plane;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -152,6 +154,10 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
         east.export("v1beta1").await?;
         east.started("a").await?;
         east.until("a leads", "a", |s| s["lease"]["term"] == 0 && s["session"]["synced"] == true).await?;
+        until_true("a has recorded the ten optional kinds", WAIT_TIMEOUT, async || {
+            Ok(listed_kinds(&east).await? == 10)
+        })
+        .await?;
         let keys = secrets(&east).await?;
         east.started("b").await?;
         east.until("b follows", "b", |s| held_by(s, "a") && s["session"]["state"] == "never").await?;
@@ -192,6 +198,13 @@ async fn secrets(east: &AgentFixture) -> Result<String> {
     let names = ["secret/sealane-agent-ca", "secret/sealane-agent-identity"];
     let version = "--output=jsonpath={.items[*].metadata.resourceVersion}";
     east.plane.kubectl(&["get", "--namespace=sealane-system", names[0], names[1], version]).await
+}
+
+/// The number of kinds that the agents have recorded as listed.
+async fn listed_kinds(east: &AgentFixture) -> Result<usize> {
+    let entry = r#"--output=go-template={{with index .data "listed-kinds"}}{{base64decode .}}{{end}}"#;
+    let args = ["get", "--namespace=sealane-system", "secret/sealane-agent-identity", entry];
+    Ok(east.plane.kubectl(&args).await?.lines().count())
 }
 
 /// Whether a replica's process holds the Lease, according to another replica's status.

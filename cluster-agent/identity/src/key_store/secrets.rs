@@ -1,6 +1,7 @@
 //! The key store in Kubernetes Secrets.
 
 mod grants;
+mod kind_record;
 
 use super::{AgentCredentials, AgentKeyStoreError, RootUpdates};
 use crate::ca::{CaError, CaRoots, ClusterCa, ExternalCaDir, RotationRequest};
@@ -19,7 +20,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-/// The Secret with the agent's federation key and certificate, its membership and the federation's roots.
+/// The Secret with the agent's federation key and certificate, its membership, the federation's roots and the record of kinds.
 pub const IDENTITY_SECRET: &str = "sealane-agent-identity";
 /// The name of the Secret that holds the cluster's root CA.
 pub const CA_SECRET: &str = "sealane-agent-ca";

@@ -2,7 +2,7 @@ use super::*;
 use crate::plan::tests::settings;
 use http::{Method, Request, Response};
 use kube::client::Body;
-use sealane_agent_model::index::{FieldErrors, IndexedEgressPolicy, IndexedPolicy};
+use sealane_agent_model::index::{FieldErrors, IndexedEgressPolicy, IndexedPolicy, KindKnowledge};
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::labels::{INJECT_LABEL, MESH_LABEL, MIRROR_ANNOTATION, STATUS_ANNOTATION};
 use sealane_core::node_mode::WAIT_CONTAINER;
@@ -153,7 +153,7 @@ async fn after_a_timeout_only_a_pod_without_an_enforced_policy_starts_without_it
     let (access, egress) =
         (|spec| Some(with_policy("AccessPolicy", spec)), |spec| Some(with_policy("EgressPolicy", spec)));
     let mut unlisted = ClusterIndex::default();
-    unlisted.is_egress_unlisted = true;
+    unlisted.egress_knowledge = KindKnowledge::Unknown;
     let imports_only = || pod(json!({INJECT_LABEL: "enabled"}));
     for (case, index, pod, is_required) in [
         ("deny", access(json!({"rules": deny})), meshed_pod(), true),

@@ -1,7 +1,7 @@
 //! The EgressPolicies of one pod, and their wire form. Pure.
 
 use crate::index::policy::PodLabels;
-use crate::index::{ClusterIndex, IndexedEgressPolicy, PolicyKey};
+use crate::index::{ClusterIndex, IndexedEgressPolicy, KindKnowledge, PolicyKey};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto_policy::{encode_egress_rule, encode_mode};
@@ -25,7 +25,7 @@ impl PodEgress {
             let is_ceiling = index.is_system(key.namespace.as_str());
             SelectingPolicy { key: key.clone(), is_ceiling, policy: policy.clone() }
         });
-        (!index.is_egress_unlisted).then(|| PodEgress(policies.collect()))
+        (index.egress_knowledge == KindKnowledge::Complete).then(|| PodEgress(policies.collect()))
     }
 
     /// The pod's version of a policy.

@@ -18,12 +18,12 @@ pub(super) enum ListWatchEvent {
     Deleted(ObjectName),
     /// The most recent list is complete.
     Listed,
-    /// The API server does not serve the kind, and the agent runs without it.
+    /// The API server does not serve an optional kind. It may be starting.
     NotServed,
-    /// The agent may not list an extension kind, and runs without it.
+    /// The API server has not served an optional kind for some time, so its CRD is absent.
+    Absent,
+    /// The agent may not list an extension kind, and has not listed it since its start.
     Forbidden,
-    /// Listing an extension kind keeps failing, and the initial sync no longer waits for it.
-    Skipped,
     /// The watch resumed where it ended.
     Resumed,
     /// Listing or watching the kind failed.

@@ -2,6 +2,7 @@
 
 use super::collection::{Collection, is_only_for_gateways};
 use super::event::ListWatchEvent;
+use super::first_list::FirstList;
 use super::list_watch::follow_in;
 use super::partial_object::{SlimMetadata, SlimObject};
 use futures::stream::{BoxStream, StreamExt};
@@ -14,17 +15,6 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
-
-/// What became of the first list of a collection.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum FirstList {
-    #[default]
-    Pending,
-    Failing,
-    Forbidden,
-    NotServed,
-    Complete,
-}
 
 /// `KIND` is an index into [`IngressKind::ALL`]. It has no `Debug`, because it may hold a private key.
 #[derive(Clone)]
@@ -105,11 +95,11 @@ pub(super) fn forbidden_message(collection: &Collection) -> String {
 pub(super) fn sync<'a>(lists: impl Iterator<Item = (&'a Collection, FirstList)>) -> IngressSync {
     let mut forbidden = BTreeSet::new();
     for (collection, list) in lists.filter(|(collection, _)| needs(collection.kind)) {
-        // Every installation of Gateway API has these. A starting API server may not serve them yet.
+        // Every installation of Gateway API has these.
         let is_required = matches!(collection.kind, Kind::GatewayClass | Kind::Gateway | Kind::HttpRoute);
         match (list, &collection.namespace) {
             (FirstList::Complete, _) => {}
-            (FirstList::NotServed, _) if !is_required => {}
+            (FirstList::Absent, _) if !is_required => {}
             (FirstList::Forbidden, Some(namespace)) => drop(forbidden.insert(namespace.clone())),
             _ => return IngressSync::Listing,
         }

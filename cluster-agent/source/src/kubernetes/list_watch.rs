@@ -2,7 +2,7 @@
 //!
 //! A list uses a streaming watch with initial events where the server supports it, and pagination elsewhere. Both read the
 //! latest state, never a server cache, so an object missing from a list is deleted. [`plan_recovery`] decides what follows a
-//! failure; every retry delay is jittered.
+//! failure; every retry delay is jittered, and follows the server's `Retry-After`.
 
 mod discovery;
 mod recovery;
@@ -11,7 +11,6 @@ mod request;
 use super::collection::{Collection, field_selector, is_extension};
 use super::event::{ListWatchEvent, deleted_event, object_event};
 use super::partial_object::SlimObject;
-use discovery::{Availability, is_not_served, probe};
 use futures::stream::{self, Stream};
 use kube::Client;
 use kube::api::{ListParams, WatchEvent};
@@ -19,14 +18,15 @@ use recovery::{
     ListWatchBackoffs, ListWatchError, ListWatchPhase, RecoveryAction, RecoveryPlan, plan_recovery,
 };
 use request::{RawWatchStream, list, next, timeout_error, watch};
+use sealane_core::kind::KindRequirement;
 use sealane_core::name::Namespace;
 use sealane_runtime::watch_ext;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// After this many error responses, the initial sync no longer waits for an extension kind.
-const MAX_EXTENSION_LIST_ERRORS: u32 = 8;
+/// A CRD counts as absent once its kind has not been served for this long. A starting API server may not know its CRDs yet.
+const ABSENCE_CONFIRMATION_PERIOD: Duration = Duration::from_secs(10);
 const LIST_PAGE_SIZE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A watch that ends sooner than this is restarted with backoff.
@@ -60,8 +60,7 @@ pub(super) fn follow_in<T: SlimObject>(
         streaming_unsupported: false,
         pause: Duration::ZERO,
         was_listed: false,
-        was_forbidden: false,
-        error_responses: 0,
+        not_served_since: None,
         backoffs: ListWatchBackoffs::default(),
     };
     stream::unfold((begin, restored), |(mut watcher, mut restored)| async move {
@@ -90,10 +89,8 @@ struct ListWatcher<T> {
     pause: Duration,
     /// Whether a list of the kind has ever completed.
     was_listed: bool,
-    /// Whether the agent has logged that it may not list an extension kind.
-    was_forbidden: bool,
-    /// The error responses so far, for an extension kind.
-    error_responses: u32,
+    /// Since when the API server has answered only that it does not serve the kind.
+    not_served_since: Option<Instant>,
     backoffs: ListWatchBackoffs,
 }
 
@@ -127,12 +124,6 @@ impl<T: SlimObject> ListWatcher<T> {
                 tokio::time::sleep(std::mem::take(&mut self.pause)).await;
             }
             let state = std::mem::replace(&mut self.state, ListWatchState::Begin);
-            if is_extension(T::KIND)
-                && matches!(state, ListWatchState::Begin)
-                && let Some(absent) = self.find_extension_kind().await
-            {
-                return absent;
-            }
             let (event, state) = self.advance(state).await;
             self.state = state;
             self.was_listed |= matches!(event, Some(ListWatchEvent::Listed));
@@ -142,45 +133,38 @@ impl<T: SlimObject> ListWatcher<T> {
         }
     }
 
-    /// Selects the API version of an extension kind. Returns the event that says why, if the agent must run without the kind for now.
-    async fn find_extension_kind(&mut self) -> Option<ListWatchEvent> {
-        if self.error_responses >= MAX_EXTENSION_LIST_ERRORS && !self.was_listed {
-            // A broken CRD must not keep the agent from starting. The next failure is reported again.
-            self.was_listed = true;
-            return Some(ListWatchEvent::Skipped);
-        }
-        let mut availability = probe(&self.client, &self.paths).await;
-        // Without permission, the API server also answers 403 for a kind that does not exist.
-        if availability == Availability::Forbidden && is_not_served::<T>(&self.client, self.path()).await {
-            availability = Availability::NotServed;
-        }
-        match availability {
-            Availability::At(path) => self.path = path,
-            Availability::Unknown => {}
-            // The agent has objects that it can no longer follow. The list reports that.
-            Availability::Forbidden if self.was_listed => {}
-            absent @ (Availability::Forbidden | Availability::NotServed) => {
-                if absent == Availability::Forbidden && !std::mem::replace(&mut self.was_forbidden, true) {
-                    let resource = T::KIND.resource();
-                    tracing::warn!(resource, "the agent may not list these objects, and runs without them");
-                }
-                self.pause = self.backoffs.absent.next_delay();
-                return Some(match absent {
-                    Availability::Forbidden => ListWatchEvent::Forbidden,
-                    _ => ListWatchEvent::NotServed,
-                });
+    /// Selects the API version of an optional kind. Fails with the event that says why the kind cannot be listed now.
+    async fn select_path(&mut self) -> Result<(), Option<ListWatchEvent>> {
+        let not_served_since = self.not_served_since.take();
+        match discovery::find_path(&self.client, T::KIND, &self.paths).await {
+            Ok(Some(path)) => {
+                self.path = path;
+                Ok(())
             }
+            Ok(None) => {
+                let since = *self.not_served_since.insert(not_served_since.unwrap_or_else(Instant::now));
+                let unconfirmed = ABSENCE_CONFIRMATION_PERIOD.saturating_sub(since.elapsed());
+                self.pause = self.backoffs.absent.next_delay();
+                if unconfirmed.is_zero() {
+                    return Err(Some(ListWatchEvent::Absent));
+                }
+                self.pause = self.pause.min(unconfirmed);
+                Err(Some(ListWatchEvent::NotServed))
+            }
+            Err(ListWatchError::Forbidden(_)) if is_extension(T::KIND) && !self.was_listed => {
+                self.pause = self.backoffs.absent.next_delay();
+                Err(Some(ListWatchEvent::Forbidden))
+            }
+            Err(failure) => Err(self.failed(ListWatchPhase::Paging, failure, None).0),
         }
-        None
     }
 
     async fn advance(&mut self, state: ListWatchState<T>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
-        // Check an optional kind with API discovery first: without list permission, a list does not reveal whether the kind
-        // exists.
-        let begins = matches!(state, ListWatchState::Begin);
-        if begins && is_not_served::<T>(&self.client, self.path()).await {
-            self.pause = self.backoffs.after(&ListWatchError::NotFound);
-            return (Some(ListWatchEvent::NotServed), ListWatchState::Begin);
+        if matches!(state, ListWatchState::Begin)
+            && T::KIND.requirement() != Some(KindRequirement::Required)
+            && let Err(event) = self.select_path().await
+        {
+            return (event, ListWatchState::Begin);
         }
         match state {
             ListWatchState::Begin if self.use_streaming_list => {
@@ -334,8 +318,6 @@ impl<T: SlimObject> ListWatcher<T> {
         // Report the kind as missing only after the API paths of all its versions failed.
         let paths = self.paths.len();
         let suppressed = next_path && (is_extension(T::KIND) || !self.path.is_multiple_of(paths));
-        self.error_responses =
-            self.error_responses.saturating_add(matches!(trouble, ListWatchError::Other(_)).into());
         let report = (report && !suppressed).then(|| ListWatchEvent::Failed(trouble.message(T::KIND, at)));
         let state = match (next, version) {
             (RecoveryAction::Resume, Some(version)) => ListWatchState::Resume(version),

@@ -6,7 +6,7 @@ use crate::proxy_api::local_calls::SubscriptionRegistry;
 use sealane_agent_inject::RootNamespaces;
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
 use sealane_agent_model::config_journal::ConfigJournal;
-use sealane_agent_model::index::{AffectedKeys, ClusterIndex, IngressVersions, MeshChanges};
+use sealane_agent_model::index::{AffectedKeys, ClusterIndex, IngressVersions, KindKnowledge, MeshChanges};
 use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
 use sealane_core::name::PodKey;
@@ -39,15 +39,12 @@ pub(super) async fn run_catalog_builder(
 ) {
     let SourcePublishers { findings, cluster_watches, subscriptions, journal, ingress, root_namespaces } =
         publishers;
-    let (mut catalog, mut sees_pods) = (LocalCatalog::default(), true);
+    let (mut catalog, mut sees_pods, mut is_journal_synced) = (LocalCatalog::default(), true, false);
     let (mut ready, mut api_unreachable, mut outage) = (false, false, OutageDetector::default());
     loop {
         let event = tokio::select! {
             () = stop.cancelled() => return,
-            event = events.recv() => match event {
-                Some(event) => Some(event),
-                None => return,
-            },
+            event = events.recv() => if event.is_some() { event } else { return },
             () = outage.expired() => None,
         };
         let (mut touched, mut first) = (AffectedKeys::default(), false);
@@ -68,7 +65,6 @@ pub(super) async fn run_catalog_builder(
             }
             Some(SourceEvent::Ready) => {
                 (ready, first) = (true, true);
-                journal.send_modify(|journal| journal.resync(&index, clock::now()));
                 index.prune_announced_pods(&mut mesh_changes);
             }
             Some(SourceEvent::Problems(problems)) => {
@@ -82,10 +78,15 @@ pub(super) async fn run_catalog_builder(
             Some(SourceEvent::EndpointWatchDown(now)) => api_unreachable = now,
             Some(SourceEvent::IngressSync(sync)) => index.ingress.set_sync(sync),
             Some(SourceEvent::Unlisted(kinds)) => {
-                index.set_egress_unlisted(kinds.egress_policies, &mut mesh_changes);
+                index.set_unlisted(&kinds, &mut mesh_changes);
                 findings.unlisted(kinds);
             }
             None => {}
+        }
+        // The journal would take EgressPolicies that are unknown for removed ones.
+        if ready && !is_journal_synced && index.egress_knowledge != KindKnowledge::Unknown {
+            is_journal_synced = true;
+            journal.send_modify(|journal| journal.resync(&index, clock::now()));
         }
         if ready {
             let silent = pod.as_ref().and_then(|pod| index.unreachable_since(pod));
@@ -147,6 +148,7 @@ mod tests {
     use super::*;
     use sealane_agent_model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
     use sealane_agent_model::index::{IndexChange, IndexedObject, NodeInfo, PodInfo};
+    use sealane_core::kind::Kind;
     use sealane_core::model::service::ServiceKind;
     use std::time::Duration;
 
@@ -329,5 +331,29 @@ mod tests {
             .await;
         fixture.put(served(false)).await;
         assert!(!fixture.is_ready(), "another node is silent, not that of the agent");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn journal_is_not_compared_with_the_index_while_the_egress_policies_are_unknown() {
+        let ((source, events), publishers) = (mpsc::channel(2), SourcePublishers::default());
+        let (journal, stop) = (publishers.journal.subscribe(), CancellationToken::new());
+        let catalog = watch::Sender::default();
+        tokio::spawn(run_catalog_builder(
+            events,
+            (Arc::default(), None),
+            Arc::new(own()),
+            catalog,
+            publishers,
+            stop,
+        ));
+        for (event, is_compared) in [
+            (SourceEvent::Unlisted([(Kind::EgressPolicy, KindKnowledge::Unknown)].into()), false),
+            (SourceEvent::Ready, false),
+            (SourceEvent::Unlisted([].into()), true),
+        ] {
+            source.send(event).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            assert_eq!(journal.has_changed().unwrap(), is_compared);
+        }
     }
 }

@@ -31,6 +31,7 @@ struct AgentConfigError {
 enum ErrorImpact {
     ExportRefused,
     ViewOutdated,
+    KindUnreadable,
     CallersRefused,
     EgressRefused,
     /// Only an agent that is too old for findings reports its routes as errors, and it does not say what proxies do.
@@ -41,6 +42,7 @@ enum ErrorImpact {
 impl ErrorImpact {
     fn of(report: &ObjectReport) -> Self {
         match report.object_kind() {
+            _ if report.reason == ReportReason::KindUnreadable => Self::KindUnreadable,
             Some("AccessPolicy") if report.effect != ReportEffect::LastValidVersion => Self::CallersRefused,
             Some("EgressPolicy") => Self::EgressRefused,
             _ if report.is_about_routes() => Self::RouteNotApplied,
@@ -209,6 +211,12 @@ fn problem<'a>(
         ErrorImpact::ViewOutdated => (
             "programs of this cluster do not get updates",
             format!("follow the message; `output` in the /status of the agent of {name} shows it in full"),
+        ),
+        ErrorImpact::KindUnreadable => (
+            "changes of these objects do not take effect",
+            format!(
+                "grant the named right, or repair the CRD or the API server: the agent of {name} retries automatically"
+            ),
         ),
         ErrorImpact::CallersRefused => (
             "connections to the pods or the Gateway that it protects are refused, unless it is in audit mode or a valid version stays in effect. \

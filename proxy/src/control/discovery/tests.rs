@@ -43,3 +43,14 @@ async fn hello_reports_the_mesh_flag_and_a_mesh_config() {
     discovery.applier.receive(wire::ProxyDelta { mesh, revision, ..Default::default() }).await.unwrap();
     assert_eq!(features(discovery.hello_with_mesh_features()), [true, true]);
 }
+
+#[tokio::test]
+async fn hello_reports_egress_policies_once_the_agent_has_sent_them() {
+    let mut discovery = discovery(&SharedConfig::new());
+    for (own_egress, expected) in [(None, false), (Some(wire::OwnEgress::default()), true), (None, true)] {
+        let delta = wire::ProxyDelta { own_egress, revision: Some(Default::default()), ..Default::default() };
+        discovery.applier.receive(delta).await.unwrap();
+        let sent = discovery.hello_with_mesh_features().hello.unwrap_or_default();
+        assert_eq!(hello::has_feature(&sent, FEATURE_HAS_EGRESS_POLICIES), expected);
+    }
+}

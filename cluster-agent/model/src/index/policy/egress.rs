@@ -8,11 +8,15 @@ use super::header::misplaced_labels;
 use super::raw::{describe_spec_errors, parse_selector};
 use super::{AccessPolicyObject, PodLabels, PodSelector, PolicyKey};
 use crate::index::last_applied::spec_with_nulls;
-use crate::index::{ClusterIndex, FieldError, FieldErrors, MeshChanges, name_of, namespace_of};
+use crate::index::{
+    ClusterIndex, FieldError, FieldErrors, KindKnowledge, MeshChanges, name_of, namespace_of,
+};
+use sealane_core::kind::Kind;
 use sealane_core::name::Namespace;
 use sealane_route::access::PolicyMode;
 use sealane_route::egress::{EgressPolicy, EgressRule, EgressTable};
 use sealane_route::spec::{EgressPolicySpec, FieldPath, PartialSpec};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The fields of an EgressPolicy that the agent uses.
@@ -107,9 +111,9 @@ impl ClusterIndex {
         EgressTable::new(policies.collect())
     }
 
-    /// Records whether the agent runs without a list of the EgressPolicies. Proxies then keep the policies that they have.
-    pub fn set_egress_unlisted(&mut self, is_unlisted: bool, changes: &mut MeshChanges) {
-        self.is_egress_unlisted = is_unlisted;
+    /// Records what the agent knows about the EgressPolicies. Without a complete list, proxies keep those that they have.
+    pub fn set_unlisted(&mut self, kinds: &BTreeMap<Kind, KindKnowledge>, changes: &mut MeshChanges) {
+        self.egress_knowledge = kinds.get(&Kind::EgressPolicy).copied().unwrap_or_default();
         changes.pods.extend(self.pods.iter().map(|(key, _)| key.clone()));
     }
 }

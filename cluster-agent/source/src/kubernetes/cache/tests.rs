@@ -79,6 +79,7 @@ fn sync_completes_when_every_kind_was_listed() {
 #[test]
 fn unserved_kind_does_not_block_sync() {
     let mut core = KubernetesSourceState::new(Vec::new());
+    core.on_record(&KindRecord::default());
     for kind in mesh_kinds() {
         core.on(
             kind,
@@ -89,37 +90,52 @@ fn unserved_kind_does_not_block_sync() {
 }
 
 #[test]
-fn unreadable_egress_policies_do_not_block_sync_and_do_not_count_as_none() {
-    for absent in [ListWatchEvent::NotServed, ListWatchEvent::Forbidden, ListWatchEvent::Skipped] {
+fn forbidden_kind_is_unknown_only_if_it_has_had_objects() {
+    let forbidden = |effect, kind: Kind| {
+        let resource = kind.resource();
+        format!(
+            "the objects are unknown, so {effect} keep what they have: this agent may not list {resource} (its role needs list and watch)"
+        )
+    };
+    let (egress, mesh) = (Kind::EgressPolicy, Kind::ForeignMesh);
+    for (kind, knowledge, message, is_ready) in [
+        (egress, KindKnowledge::Unused, Some(EGRESS_FORBIDDEN_MESSAGE.to_owned()), true),
+        (egress, KindKnowledge::Unknown, Some(forbidden("new pods wait, and running proxies", egress)), true),
+        (mesh, KindKnowledge::Unused, None, true),
+        (
+            mesh,
+            KindKnowledge::Unknown,
+            Some(forbidden("the agent waits, and servers and proxies", mesh)),
+            false,
+        ),
+    ] {
         let mut core = KubernetesSourceState::new(Vec::new());
-        for kind in mesh_kinds().filter(|kind| *kind != Kind::EgressPolicy) {
-            core.on(kind, ListWatchEvent::Listed);
-        }
-        let unlisted = UnlistedKinds { egress_policies: true, foreign_meshes: false };
-        let mut at_start = vec![SourceEvent::Unlisted(unlisted), SourceEvent::Ready];
-        let mut once_listed = vec![SourceEvent::Unlisted(UnlistedKinds::default())];
-        if matches!(absent, ListWatchEvent::Forbidden) {
-            let failure = ("egresspolicies.sealane.dev", EGRESS_FORBIDDEN_MESSAGE.to_owned());
-            at_start.insert(0, SourceEvent::Unavailable([failure].into()));
-            once_listed.insert(0, SourceEvent::Unavailable(UnreadableKinds::new()));
-        }
-        core.on(Kind::EgressPolicy, absent);
-        assert_eq!(core.drain_events(), at_start);
-        core.on(Kind::EgressPolicy, ListWatchEvent::Listed);
-        assert_eq!(core.drain_events(), once_listed);
+        mesh_kinds().filter(|other| *other != kind).for_each(|other| core.on(other, ListWatchEvent::Listed));
+        core.on(kind, ListWatchEvent::Forbidden);
+        assert!(!core.drain_events().contains(&SourceEvent::Ready), "the record is not read yet");
+        let used = (knowledge == KindKnowledge::Unknown).then(|| kind.resource().to_owned());
+        core.on_record(&KindRecord { used: used.into_iter().collect(), ..KindRecord::default() });
+        let events = core.drain_events();
+        assert!(events.contains(&SourceEvent::Unlisted([(kind, knowledge)].into())), "{events:?}");
+        assert_eq!((core.failures.get(kind.resource()), core.ready), (message.as_ref(), is_ready));
+        core.on(kind, ListWatchEvent::Listed);
+        assert!(core.drain_events().contains(&SourceEvent::Unlisted(UnlistedKinds::new())));
+        assert_eq!((core.failures.len(), core.ready), (0, true));
     }
 }
 
 #[test]
-fn unreadable_foreign_meshes_do_not_count_as_none() {
+fn outage_of_the_whole_api_server_makes_the_agent_run_without_no_kind() {
     let mut core = KubernetesSourceState::new(Vec::new());
-    for (event, foreign_meshes) in [(ListWatchEvent::Forbidden, true), (ListWatchEvent::Listed, false)] {
-        core.on(Kind::ForeignMesh, event);
-        assert_eq!(
-            core.drain_events(),
-            [SourceEvent::Unlisted(UnlistedKinds { egress_policies: false, foreign_meshes })]
-        );
-    }
+    core.on_record(&KindRecord {
+        listed: [Kind::HttpRoute.resource().to_owned()].into(),
+        ..KindRecord::default()
+    });
+    (0..100).for_each(|_| core.on(Kind::HttpRoute, ListWatchEvent::Failed("away".to_owned())));
+    mesh_kinds()
+        .filter(|kind| *kind != Kind::HttpRoute)
+        .for_each(|kind| core.on(kind, ListWatchEvent::Listed));
+    assert!(!core.drain_events().contains(&SourceEvent::Ready));
 }
 
 #[test]
@@ -259,17 +275,18 @@ fn gateways_wait_for_their_lists_and_the_mesh_does_not() {
     let only_shop = IngressSync::Forbidden(["shop".parse().unwrap()].into());
     for (kind, event, expected) in [
         (Kind::Secret, ListWatchEvent::ListStarted, IngressSync::Listing),
-        (Kind::Secret, ListWatchEvent::Skipped, IngressSync::Listing),
+        (Kind::Secret, ListWatchEvent::Failed("no".to_owned()), IngressSync::Listing),
         (Kind::Secret, ListWatchEvent::Forbidden, only_shop),
         (Kind::Gateway, ListWatchEvent::NotServed, IngressSync::Listing),
         (Kind::ListenerSet, ListWatchEvent::NotServed, IngressSync::Complete),
         (Kind::BackendTlsPolicy, ListWatchEvent::Forbidden, IngressSync::Listing),
     ] {
         let mut core = KubernetesSourceState::new(gateway_collections());
+        core.on_record(&KindRecord::default());
         let (late, others): (Vec<_>, Vec<_>) =
             core.kinds.keys().cloned().partition(|collection| collection.kind == kind);
         others.into_iter().for_each(|collection| core.on(collection, ListWatchEvent::Listed));
-        let is_reported = matches!(event, ListWatchEvent::Forbidden);
+        let is_reported = matches!(event, ListWatchEvent::Forbidden | ListWatchEvent::Failed(_));
         core.on(late[0].clone(), event);
         assert_eq!(core.drain_events().last(), Some(&SourceEvent::Ready));
         assert_eq!((&core.ingress_sync, !core.failures().is_empty()), (&expected, is_reported), "{kind:?}");

@@ -13,7 +13,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum backoff while the API server is unreachable. It is short, because such retries put no load on the server and
 /// changes are waiting.
 const MAX_UNREACHABLE_BACKOFF: Duration = Duration::from_secs(1);
-/// The range of the interval at which the agent looks for an extension kind that it cannot read.
+/// The longest `Retry-After` that the agent follows. An API server asks for at most about half a minute.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+/// The range of the interval at which the agent looks for an optional kind that it cannot read.
 const INITIAL_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -43,6 +45,8 @@ pub(super) enum ListWatchError {
     Forbidden(String),
     /// The server is unreachable, or the response broke off.
     Unreachable(String),
+    /// An error response that says when to retry, such as 429.
+    RetryAfter(Duration, String),
     /// Any other error response.
     Other(String),
 }
@@ -80,11 +84,13 @@ pub(super) fn plan_recovery(at: ListWatchPhase, failure: &ListWatchError) -> Rec
         }
         ListWatchError::Unsupported | ListWatchError::Forbidden(_) => answer(next, true),
         // Fall back to pagination: a streaming list that broke off may have been too long for one request.
-        ListWatchError::Unreachable(_) | ListWatchError::Other(_) if at == ListWatchPhase::Streaming => {
+        ListWatchError::Unreachable(_) | ListWatchError::RetryAfter(..) | ListWatchError::Other(_)
+            if at == ListWatchPhase::Streaming =>
+        {
             RecoveryPlan { use_paging: true, ..answer(RecoveryAction::List, true) }
         }
         // Report a failure to reconnect, but not a dropped connection.
-        ListWatchError::Unreachable(_) | ListWatchError::Other(_) => {
+        ListWatchError::Unreachable(_) | ListWatchError::RetryAfter(..) | ListWatchError::Other(_) => {
             answer(next, at != ListWatchPhase::Watching)
         }
     }
@@ -101,6 +107,7 @@ impl ListWatchError {
     pub(super) fn of_status(status: &Status) -> ListWatchError {
         let causes = status.details.iter().flat_map(|d| &d.causes);
         let behind = causes.into_iter().any(|c| c.reason == "ResourceVersionTooLarge");
+        let retry_after = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
         match status.code {
             410 => ListWatchError::Expired,
             _ if behind => ListWatchError::Expired,
@@ -108,6 +115,10 @@ impl ListWatchError {
             400 | 422 => ListWatchError::Unsupported,
             403 => ListWatchError::Forbidden(status.message.clone()),
             401 => ListWatchError::Other(describe_api_error(&kube::Error::Api(Box::new(status.clone())))),
+            code if retry_after > 0 => ListWatchError::RetryAfter(
+                Duration::from_secs(retry_after.into()).min(MAX_RETRY_AFTER),
+                format!("{code}: {}", status.message),
+            ),
             code => ListWatchError::Other(format!("{code}: {}", status.message)),
         }
     }
@@ -133,7 +144,9 @@ impl ListWatchError {
                     kind.resource()
                 )
             }
-            ListWatchError::Unreachable(detail) | ListWatchError::Other(detail) => {
+            ListWatchError::Unreachable(detail)
+            | ListWatchError::RetryAfter(_, detail)
+            | ListWatchError::Other(detail) => {
                 format!("cannot {verb}: {detail}")
             }
         }
@@ -161,6 +174,7 @@ impl ListWatchBackoffs {
     pub(super) fn after(&mut self, failure: &ListWatchError) -> Duration {
         match failure {
             ListWatchError::Unreachable(_) => self.unreachable.next_delay(),
+            ListWatchError::RetryAfter(delay, _) => *delay + self.refused.next_delay(),
             _ => self.refused.next_delay(),
         }
     }

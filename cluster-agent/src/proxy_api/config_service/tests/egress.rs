@@ -3,7 +3,7 @@
 use super::local_calls::{apply, meshed_pod, subscriptions};
 use super::*;
 use sealane_agent_model::egress_status::{ProxyEgressGaps, egress_statuses};
-use sealane_agent_model::index::IndexedEgressPolicy;
+use sealane_agent_model::index::{IndexedEgressPolicy, KindKnowledge};
 use sealane_agent_model::proxy_config::testing::{direct, import};
 use sealane_core::model::service::Tier;
 use sealane_core::view::ViewItem;
@@ -32,14 +32,14 @@ async fn a_worker_gets_each_version_once_with_its_exit_and_none_from_an_agent_wi
     let features = [&required_features::SUPPORTED[..], &others].concat();
     let agent = importing_agent().await;
     apply(&agent, meshed_pod());
-    agent.index.write().unwrap().is_egress_unlisted = true;
+    agent.index.write().unwrap().egress_knowledge = KindKnowledge::Unused;
     let identity = agent.identity(cart()).await;
     let (sender, mut replies) =
         agent.watch_with(Some(&identity), wire::Role::Sidecar, "cart-0", &features).await.unwrap();
     next(&mut replies).await;
     assert_eq!(delta_of(&mut replies).await.own_egress, None);
 
-    agent.index.write().unwrap().is_egress_unlisted = false;
+    agent.index.write().unwrap().egress_knowledge = KindKnowledge::Complete;
     apply(&agent, policy("Enforce", "west"));
     let delta = delta_of(&mut replies).await;
     assert_eq!(delta.own_egress.unwrap().policies[0].rules[0].hosts, ["a.example"]);
@@ -58,6 +58,25 @@ async fn a_worker_gets_each_version_once_with_its_exit_and_none_from_an_agent_wi
     apply(&agent, IndexChange::Remove(policy("Enforce", "west").key()));
     let delta = delta_of(&mut replies).await;
     assert_eq!((delta.own_egress, delta.deletes.len()), (Some(wire::OwnEgress::default()), 1));
+}
+
+#[tokio::test]
+async fn while_the_policies_are_unknown_a_new_proxy_waits_and_a_running_one_keeps_its_own() {
+    let agent = importing_agent().await;
+    apply(&agent, meshed_pod());
+    agent.index.write().unwrap().egress_knowledge = KindKnowledge::Unknown;
+    let identity = agent.identity(cart()).await;
+    let new = [&required_features::SUPPORTED[..], &[hello::FEATURE_EGRESS]].concat();
+    let (_sender, mut replies) =
+        agent.watch_with(Some(&identity), wire::Role::Sidecar, "cart-0", &new).await.unwrap();
+    next(&mut replies).await;
+    assert_eq!(replies.message().await.unwrap_err().code(), tonic::Code::Unavailable);
+
+    let running = [&new[..], &[hello::FEATURE_HAS_EGRESS_POLICIES]].concat();
+    let (_sender, mut replies) =
+        agent.watch_with(Some(&identity), wire::Role::Sidecar, "cart-0", &running).await.unwrap();
+    next(&mut replies).await;
+    assert_eq!(delta_of(&mut replies).await.own_egress, None);
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use crate::diagnostics::error_prefix::{
     TOKEN_KEYS_PREFIX,
 };
 use crate::diagnostics::summary::truncate_text;
+use crate::kind::Kind;
 use crate::name::ServiceKey;
 
 /// The effects that a text can name. Released servers look for their words.
@@ -44,12 +45,13 @@ impl ObjectReport {
         }
     }
 
-    /// Decodes a report. The text does not tell an unreadable kind from an invalid object, and a truncated one has no effect.
+    /// Decodes a report. A truncated text has no effect.
     #[must_use]
     pub fn from_text(ReportText { subject, why, is_superseded }: ReportText) -> Self {
         let reason = match subject.as_str() {
             _ if is_superseded => ReportReason::RouteConditionsFail,
             MANIFEST_DIRECTORY_SUBJECT => ReportReason::DirectoryUnreadable,
+            _ if Kind::ALL.iter().any(|kind| kind.resource() == subject) => ReportReason::KindUnreadable,
             _ => ReportReason::Invalid,
         };
         let located = ENCODED_EFFECTS.into_iter().find_map(|effect| {

@@ -97,3 +97,13 @@ fn an_injected_delay_explains_only_timeouts_of_requests_that_were_never_sent() {
     requests.proxy_errors[0].edge.peer_cluster = None;
     assert_eq!(fixture.verdict(), "error fault-injected cart");
 }
+
+#[test]
+fn unreadable_kind_is_not_described_as_an_invalid_object() {
+    let mut fixture = DiagnosisFixture::shop();
+    let (subject, why) = ("egresspolicies.sealane.dev".to_owned(), "cannot list: 429".to_owned());
+    let report = ObjectReport::from_text(ReportText { is_superseded: false, subject, why });
+    fixture.summary("west").invalid_objects.push(report);
+    let [found] = &fixture.problems()[..] else { panic!("{:?}", fixture.codes()) };
+    assert_eq!(found.affects, "changes of these objects do not take effect");
+}

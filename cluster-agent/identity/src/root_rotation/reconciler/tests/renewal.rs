@@ -2,7 +2,9 @@
 
 use super::*;
 use sealane_agent_k8s::leader_election::ReplicaRole;
+use sealane_agent_model::index::KindKnowledge;
 use sealane_agent_source::UnlistedKinds;
+use sealane_core::kind::Kind;
 use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, verify_chain};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -25,7 +27,7 @@ fn start_with_root(directory: &Path, validity: Validity) -> RotatorFixture {
 async fn renewal_waits_for_the_meshes_the_servers_and_the_lease() {
     let directory = tempfile::tempdir().unwrap();
     let mut agent = start_with_due_root(directory.path());
-    agent.source.unlisted(UnlistedKinds { egress_policies: false, foreign_meshes: true });
+    agent.source.unlisted([(Kind::ForeignMesh, KindKnowledge::Unused)].into());
     assert!(agent.poll(&[]).await.waits.unwrap().contains("has read all ForeignMeshes"));
     agent.source.unlisted(UnlistedKinds::default());
 
