@@ -12,9 +12,7 @@
 //! - [`history`] records what changed, when, and by whom.
 //! - [`sealane_federation_ui`] renders the web pages, and [`web`] serves pages and API to users who sign in.
 //! - [`backup`] writes the replicated state to one signed file.
-//! - `rest::observed`: combines the agents' observed calls, and predicts those after a failover (`expected`), for `access
-//!   suggest`, `what-if` and the problem `failover-refused`. The agent that has the policies decides about each call
-//!   (`route_queries::observed`).
+//! - [`sealane_federation_observed`] suggests and previews policies from the calls that `rest::observed` collects from the agents.
 //! - `bundle_endpoint`, `https_listener`: serves the clusters' roots to foreign meshes; a listener with the user's own
 //!   certificate.
 //! - `identity`: the server's own keys (`identity::pki`), the federation's present and former roots

@@ -1,14 +1,8 @@
-//! Suggests and previews policies from the calls that agents have observed. This file asks the agents; the servers store no calls.
+//! Suggests and previews policies from the calls that agents have observed. This module asks the agents, and
+//! `sealane_federation_observed` decides. The servers store no calls.
 
-mod expected;
 mod failover_check;
-mod federation_calls;
-mod names;
 mod preview;
-mod rules;
-mod suggestion;
-#[cfg(test)]
-mod tests;
 
 pub(crate) use failover_check::failover_check_loop;
 pub(super) use preview::preview;
@@ -17,16 +11,15 @@ use super::routes::{AgentError, ask_agents, ask_each, importers};
 use super::{ApiErrorResponse, ApiJson, ReadContext, blocking};
 use crate::context::ServerContext;
 use axum::extract::{Path, Query};
-use expected::{ExpectedCalls, expected_calls};
-use federation_calls::{FederationCalls, mark_truncated};
 use sealane_api as api;
 use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
-use sealane_api::observed_calls::{
-    CallFilter, CallVerdict, CallVerdicts, MessageBudget, SeenCall, Suggestion, WorkloadCalls,
-};
+use sealane_api::observed_calls::{CallCoverage, CallFilter, ClusterCalls, MessageBudget, Suggestion};
 use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::state::Lease;
 use sealane_core::time::parse_duration;
+use sealane_federation_observed::{
+    CheckedCalls, ExpectedCalls, FederationCalls, PolicyDrafts, expected_calls, mark_truncated,
+};
 use sealane_trust::clock;
 use serde::Deserialize;
 use serde_json::Value;
@@ -85,7 +78,7 @@ pub(super) async fn suggestions(
         )));
     }
     blocking(move || {
-        let ExpectedCalls { workloads, is_truncated } = expected_calls(&calls, cluster.as_str());
+        let ExpectedCalls { workloads, is_truncated } = expected_calls(&calls.answered, cluster.as_str());
         let mut coverage = calls.coverage();
         if is_truncated {
             mark_truncated(&mut coverage, &cluster);
@@ -95,11 +88,31 @@ pub(super) async fn suggestions(
                 "cluster {cluster} has no workload in the namespace {namespace}"
             )));
         }
-        let draft = suggestion::PolicyDrafts::new(&namespace, &workloads);
+        let draft = PolicyDrafts::new(&namespace, &workloads);
         let yaml = draft.yaml(cluster.as_str(), &coverage);
         Ok(ApiJson(Suggestion { freshness, coverage, policies: draft.objects(), yaml }))
     })
     .await?
+}
+
+/// The result of asking all agents for their observed calls.
+struct CollectedCalls {
+    answered: FederationCalls,
+    /// By cluster name.
+    unanswered: BTreeMap<String, AgentError>,
+}
+
+impl CollectedCalls {
+    /// The calls of a cluster without which a request fails.
+    fn require(&self, cluster: &ClusterName) -> Result<&ClusterCalls, ApiErrorResponse> {
+        let error =
+            || self.unanswered.get(cluster.as_str()).unwrap_or(&AgentError::NoCluster).response(cluster);
+        self.answered.clusters.get(cluster.as_str()).ok_or_else(error)
+    }
+
+    fn coverage(&self) -> CallCoverage {
+        self.answered.coverage(&self.unanswered)
+    }
 }
 
 /// Asks all replicas of all agents, in order to predict the calls of `targets`.
@@ -107,13 +120,13 @@ async fn collect(
     serving: &ServerContext,
     filter: CallFilter,
     targets: BTreeSet<ClusterName>,
-) -> Result<FederationCalls, ApiErrorResponse> {
+) -> Result<CollectedCalls, ApiErrorResponse> {
     let (state, query) = (serving.state(), Arc::new(RouteQuery::ObservedCalls(filter)));
     let asked = state.clusters.values().filter(|it| it.lease != Lease::Never || targets.contains(&it.name));
     let queries = asked.map(|cluster| (cluster.id, query.clone())).collect();
     let answers = ask_agents(serving, queries).await?;
     blocking(move || {
-        let mut calls = FederationCalls::default();
+        let (mut calls, mut unanswered) = (FederationCalls::default(), BTreeMap::new());
         for (id, replicas) in answers {
             let Some(cluster) = state.clusters.get(&id) else { continue };
             let replicas = replicas.map_err(AgentError::Unanswered).and_then(|replicas| {
@@ -123,7 +136,10 @@ async fn collect(
                 });
                 parts.collect()
             });
-            calls.add(cluster.name.as_str(), cluster.trust_domain.clone(), replicas);
+            match replicas {
+                Ok(replicas) => calls.add(cluster.name.as_str(), cluster.trust_domain.clone(), replicas),
+                Err(error) => unanswered.extend([(cluster.name.to_string(), error)]),
+            }
         }
         let services = calls.served_services();
         for cluster in targets.iter().filter_map(|name| state.cluster_named(name)) {
@@ -135,35 +151,21 @@ async fn collect(
             });
             calls.importers.insert(cluster.name.to_string(), exports.collect());
         }
-        calls
+        CollectedCalls { answered: calls, unanswered }
     })
     .await
-}
-
-/// A cluster's expected calls, and its agent's verdicts on them.
-struct CheckedCalls {
-    workloads: Vec<WorkloadCalls>,
-    verdicts: CallVerdicts,
-}
-
-impl CheckedCalls {
-    fn refused(&self) -> impl Iterator<Item = (&WorkloadCalls, &SeenCall, &CallVerdict)> {
-        self.verdicts.refused.iter().filter_map(|verdict| {
-            let workload = self.workloads.get(verdict.workload)?;
-            Some((workload, workload.calls.get(verdict.call)?, verdict))
-        })
-    }
 }
 
 /// Asks each cluster what its policies and the assumed ones do to its expected calls.
 async fn check(
     serving: &ServerContext,
-    calls: FederationCalls,
+    calls: CollectedCalls,
     assumed: BTreeMap<ClusterName, Vec<Value>>,
 ) -> Result<BTreeMap<ClusterName, Result<CheckedCalls, AgentError>>, ApiErrorResponse> {
     let (queries, expected): (Vec<_>, Vec<_>) = blocking(move || {
         let prepared = assumed.into_iter().map(|(cluster, assumed)| {
-            let ExpectedCalls { mut workloads, is_truncated } = expected_calls(&calls, cluster.as_str());
+            let ExpectedCalls { mut workloads, is_truncated } =
+                expected_calls(&calls.answered, cluster.as_str());
             let mut budget = MessageBudget::default();
             budget.truncate(&mut workloads);
             let query = RouteQuery::CheckCalls { workloads: workloads.clone(), assumed };

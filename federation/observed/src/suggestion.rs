@@ -1,7 +1,8 @@
-//! Groups a namespace's workloads into suggested policies, and writes them as YAML with comments. Pure.
+//! Groups a namespace's workloads into suggested policies, and writes them as YAML with comments.
 
-use super::names::{NAME_LABELS, application, selector};
-use super::rules::{SuggestedRule, access_rules, caveat_notes, date, egress_rules};
+use crate::names::{NAME_LABELS, application, selector};
+use crate::rules::{SuggestedRule, access_rules, caveat_notes, egress_rules};
+use crate::time::date;
 use sealane_api::observed_calls::{CallCoverage, Peer, SeenCall, WorkloadCalls, WorkloadKind};
 use sealane_core::text::{name_list, one_line};
 use sealane_route::spec::{MAX_EGRESS_RULES, MAX_LIST_ITEMS};
@@ -66,6 +67,7 @@ impl<'a> DraftTarget<'a> {
     }
 }
 
+#[derive(Debug)]
 struct PolicyDraft {
     kind: &'static str,
     name: String,
@@ -74,7 +76,8 @@ struct PolicyDraft {
 }
 
 /// The suggested policies of one namespace.
-pub(super) struct PolicyDrafts<'a> {
+#[derive(Debug)]
+pub struct PolicyDrafts<'a> {
     namespace: &'a str,
     policies: Vec<PolicyDraft>,
     /// What a reviewer must know.
@@ -82,7 +85,9 @@ pub(super) struct PolicyDrafts<'a> {
 }
 
 impl<'a> PolicyDrafts<'a> {
-    pub(super) fn new(namespace: &'a str, workloads: &[WorkloadCalls]) -> Self {
+    /// Drafts the policies that allow the calls of these workloads.
+    #[must_use]
+    pub fn new(namespace: &'a str, workloads: &[WorkloadCalls]) -> Self {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for entry in workloads.iter().filter(|entry| entry.workload.namespace == namespace) {
             groups.entry(DraftTarget::of(entry)).or_default().push(entry);
@@ -167,7 +172,9 @@ impl<'a> PolicyDrafts<'a> {
         json!({"name": policy.name, "namespace": self.namespace})
     }
 
-    pub(super) fn objects(&self) -> Vec<Value> {
+    /// The policies as Kubernetes objects.
+    #[must_use]
+    pub fn objects(&self) -> Vec<Value> {
         let objects = self.policies.iter().map(|policy| {
             let mut spec = policy.spec.clone();
             spec["rules"] = policy.rules.iter().map(|rule| rule.fields.clone()).collect();
@@ -176,7 +183,9 @@ impl<'a> PolicyDrafts<'a> {
         objects.collect()
     }
 
-    pub(super) fn yaml(&self, cluster: &str, coverage: &CallCoverage) -> String {
+    /// The policies as YAML, with the coverage and each rule's evidence in comments.
+    #[must_use]
+    pub fn yaml(&self, cluster: &str, coverage: &CallCoverage) -> String {
         let mut lines =
             vec![format!("# Suggested policies for the namespace {} in {cluster}.", self.namespace)];
         if coverage.incomplete {

@@ -1,12 +1,12 @@
-//! Predicts the calls of one cluster's workloads: those that were seen there, and those that a failover would bring. Pure.
+//! Predicts the calls of one cluster's workloads: those that were seen there, and those that a failover would bring.
 //!
 //! - The caller of an import may reach every exporter that admits its cluster.
 //! - The caller of a Service port may reach every workload behind that port.
 //! - Workloads behind Services of the same name are standbys of each other. A standby will make the same outside connections, call the
 //!   same imports under its own identity, and be called by the standbys of the other's local callers.
 
-use super::federation_calls::FederationCalls;
-use super::names::{application, selector};
+use crate::federation_calls::FederationCalls;
+use crate::names::{application, selector};
 use sealane_api::observed_calls::{
     ClusterCalls, Failover, MtlsCaller, Peer, SeenCall, WorkloadCalls, WorkloadKind,
 };
@@ -17,14 +17,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Bounds a prediction, because each caller of a service counts for each of its workloads. The workloads get equal shares.
 const MAX_EXPECTED_CALLS: usize = 200_000;
 
-#[derive(Default)]
-pub(super) struct ExpectedCalls {
+/// The calls that the workloads of one cluster make or get, now or after a failover.
+#[derive(Debug, Default)]
+pub struct ExpectedCalls {
     /// The calls of each are distinct and sorted.
-    pub(super) workloads: Vec<WorkloadCalls>,
-    pub(super) is_truncated: bool,
+    pub workloads: Vec<WorkloadCalls>,
+    /// Whether calls were dropped at the limit.
+    pub is_truncated: bool,
 }
 
-pub(super) fn expected_calls(all: &FederationCalls, target: &str) -> ExpectedCalls {
+/// Predicts the calls of the cluster `target`.
+#[must_use]
+pub fn expected_calls(all: &FederationCalls, target: &str) -> ExpectedCalls {
     let Some(own) = all.clusters.get(target) else { return ExpectedCalls::default() };
     let prediction = Prediction { all, target, import_callers: import_callers(all) };
     let mut workloads = latest_versions(&own.workloads);

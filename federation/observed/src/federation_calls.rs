@@ -1,60 +1,44 @@
-//! The observed calls of all clusters. Each agent replica knows only those of its own proxies. Pure.
+//! The observed calls of all clusters. Each agent replica knows only those of its own proxies.
 
-use crate::rest::ApiErrorResponse;
-use crate::rest::routes::AgentError;
+use crate::time::rfc3339;
 use sealane_api::observed_calls::{CallCoverage, ClusterCalls};
 use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
-use sealane_core::time::Millis;
-use sealane_trust::clock::rfc3339;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
-/// All maps are by cluster name.
-#[derive(Default)]
-pub(super) struct FederationCalls {
-    pub(super) clusters: BTreeMap<String, ClusterCalls>,
-    pub(super) trust_domains: BTreeMap<String, TrustDomain>,
+/// The answers of the agents. All maps are by cluster name.
+#[derive(Debug, Default)]
+pub struct FederationCalls {
+    /// The merged answers of each cluster's replicas.
+    pub clusters: BTreeMap<String, ClusterCalls>,
+    pub(crate) trust_domains: BTreeMap<String, TrustDomain>,
     /// For each export of a cluster, the clusters that may call it.
-    pub(super) importers: BTreeMap<String, BTreeMap<String, BTreeSet<String>>>,
-    unanswered: BTreeMap<String, AgentError>,
+    pub importers: BTreeMap<String, BTreeMap<String, BTreeSet<String>>>,
 }
 
 impl FederationCalls {
-    pub(super) fn add(
-        &mut self,
-        cluster: &str,
-        domain: TrustDomain,
-        replicas: Result<Vec<ClusterCalls>, AgentError>,
-    ) {
+    /// Adds the answers of a cluster's replicas.
+    pub fn add(&mut self, cluster: &str, domain: TrustDomain, replicas: Vec<ClusterCalls>) {
         self.trust_domains.insert(cluster.to_owned(), domain);
-        match replicas {
-            Ok(replicas) => self.clusters.extend([(cluster.to_owned(), merge(replicas))]),
-            Err(error) => self.unanswered.extend([(cluster.to_owned(), error)]),
-        }
+        self.clusters.insert(cluster.to_owned(), merge(replicas));
     }
 
-    /// The calls of a cluster without which a request fails.
-    pub(super) fn require(&self, cluster: &ClusterName) -> Result<&ClusterCalls, ApiErrorResponse> {
-        let error =
-            || self.unanswered.get(cluster.as_str()).unwrap_or(&AgentError::NoCluster).response(cluster);
-        self.clusters.get(cluster.as_str()).ok_or_else(error)
-    }
-
-    pub(super) fn served_services(&self) -> BTreeSet<ServiceKey> {
+    /// The services that lead to any workload.
+    #[must_use]
+    pub fn served_services(&self) -> BTreeSet<ServiceKey> {
         let ports = self.clusters.values().flat_map(|calls| &calls.workloads).flat_map(|it| &it.ports);
         ports.filter_map(|port| port.service.parse().ok()).collect()
     }
 
-    pub(super) fn coverage(&self) -> CallCoverage {
-        let unanswered =
-            self.unanswered.iter().map(|(name, why)| format!("in {name}: no connection is known: {why}"));
-        let mut coverage = CallCoverage {
-            since: BTreeMap::new(),
-            incomplete: !self.unanswered.is_empty(),
-            gaps: unanswered.collect(),
-        };
+    /// What the calls cover. `unanswered` has the error of each cluster that gave no answer.
+    #[must_use]
+    pub fn coverage(&self, unanswered: &BTreeMap<String, impl Display>) -> CallCoverage {
+        let gaps = unanswered.iter().map(|(name, why)| format!("in {name}: no connection is known: {why}"));
+        let mut coverage =
+            CallCoverage { since: BTreeMap::new(), incomplete: !unanswered.is_empty(), gaps: gaps.collect() };
         let is_cluster_wide = self.clusters.values().any(|calls| calls.is_cluster_wide);
         for (name, calls) in &self.clusters {
-            coverage.since.insert(name.clone(), rfc3339(Millis(calls.since_ms / 1_000 * 1_000)));
+            coverage.since.insert(name.clone(), rfc3339(calls.since_ms));
             coverage.incomplete |= calls.incomplete;
             coverage.gaps.extend(calls.gaps.iter().map(|gap| format!("in {name}: {gap}")));
             if is_cluster_wide && !calls.is_cluster_wide {
@@ -68,7 +52,8 @@ impl FederationCalls {
     }
 }
 
-pub(super) fn mark_truncated(coverage: &mut CallCoverage, cluster: &ClusterName) {
+/// Notes that some of a cluster's expected calls were dropped at a limit.
+pub fn mark_truncated(coverage: &mut CallCoverage, cluster: &ClusterName) {
     coverage.incomplete = true;
     coverage.gaps.push(format!("in {cluster}: too many connections are expected, so some are left out"));
 }

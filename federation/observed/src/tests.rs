@@ -1,14 +1,13 @@
 //! In east, web calls cart, which calls its local db, north's pay and an outside host. West is an idle copy without web.
 
-use super::failover_check::refused_failovers;
-use super::suggestion::PolicyDrafts;
 use super::*;
-use crate::rest::what_if::parse_documents;
 use sealane_api::access::AccessVerdict;
 use sealane_api::observed_calls::{
-    CallCoverage, ClusterCalls, ImportCall, MtlsCaller, OutsidePeer, Peer, PeerCaveat, ServedPort, Workload,
-    WorkloadKind,
+    CallCoverage, CallVerdict, CallVerdicts, ClusterCalls, ImportCall, MessageBudget, MtlsCaller,
+    OutsidePeer, Peer, PeerCaveat, SeenCall, ServedPort, Workload, WorkloadCalls, WorkloadKind,
 };
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 
 fn seen(peer: Peer, port: u16) -> SeenCall {
     SeenCall { peer, port, last_ms: 0, failover: None }
@@ -80,18 +79,26 @@ fn federation() -> FederationCalls {
     for (name, replicas, export) in
         [("east", east, "shop/cart"), ("west", west, "shop/cart"), ("north", north, "shop/pay")]
     {
-        all.add(name, format!("{name}.fed").parse().unwrap(), Ok(replicas));
+        all.add(name, format!("{name}.fed").parse().unwrap(), replicas);
         let everyone = ["east", "north", "west"].map(str::to_owned).into();
         all.importers.insert(name.to_owned(), [(export.to_owned(), everyone)].into());
     }
     all
 }
 
-/// The evidence and the rules in the YAML, which must mean the same as the objects.
+fn coverage(all: &FederationCalls) -> CallCoverage {
+    all.coverage(&BTreeMap::<_, &str>::new())
+}
+
 fn suggested(all: &FederationCalls, cluster: &str) -> Vec<String> {
+    suggested_with(all, cluster, &coverage(all))
+}
+
+/// The evidence and the rules in the YAML, which must mean the same as the objects.
+fn suggested_with(all: &FederationCalls, cluster: &str, coverage: &CallCoverage) -> Vec<String> {
     let drafts = PolicyDrafts::new("shop", &expected_calls(all, cluster).workloads);
-    let yaml = drafts.yaml(cluster, &all.coverage());
-    assert_eq!(parse_documents(&yaml).unwrap(), drafts.objects());
+    let yaml = drafts.yaml(cluster, coverage);
+    assert_eq!(serde_saphyr::from_multiple::<Value>(&yaml).unwrap(), drafts.objects());
     yaml.lines().filter_map(|line| Some(line.strip_prefix("    ")?.replace(" 1970-01-01", ""))).collect()
 }
 
@@ -148,10 +155,13 @@ fn reported_text_cannot_widen_a_policy() {
     let (mut all, mut odd) =
         (FederationCalls::default(), app("no", 1, vec![outside("*.example"), outside("a\n    - {}")]));
     odd.workload.labels.insert("component".to_owned(), "1.0".to_owned());
-    all.add("east", "east.fed".parse().unwrap(), Ok(vec![replica(vec![odd])]));
-    all.add("west", "west.fed".parse().unwrap(), Err(AgentError::Unanswered("\nkind: Secret".to_owned())));
-    assert_eq!(suggested(&all, "east")[2..], [r#"- {addresses: ["192.0.2.1/32"], ports: [443]}"#]);
-    assert!(all.coverage().incomplete);
+    all.add("east", "east.fed".parse().unwrap(), vec![replica(vec![odd])]);
+    let unanswered = all.coverage(&[("west".to_owned(), "\nkind: Secret")].into());
+    assert_eq!(
+        suggested_with(&all, "east", &unanswered)[2..],
+        [r#"- {addresses: ["192.0.2.1/32"], ports: [443]}"#]
+    );
+    assert!(unanswered.incomplete);
 }
 
 #[test]
@@ -223,7 +233,7 @@ fn a_local_caller_is_admitted_by_every_workload_behind_its_service() {
 #[test]
 fn overlapping_selectors_and_replaced_enforced_policies_are_noted() {
     let yaml = |workloads: &[WorkloadCalls]| {
-        PolicyDrafts::new("shop", workloads).yaml("east", &federation().coverage())
+        PolicyDrafts::new("shop", workloads).yaml("east", &coverage(&federation()))
     };
     let mut workloads = vec![app("cart", 8080, vec![inbound("web", "cart")]); 2];
     assert!(!yaml(&workloads).contains("# Review"));

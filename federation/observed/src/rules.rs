@@ -1,26 +1,25 @@
-//! Turns expected calls into the rules of AccessPolicies and EgressPolicies, each with its evidence. Pure.
+//! Turns expected calls into the rules of AccessPolicies and EgressPolicies, each with its evidence.
 //!
 //! Invariant: no name that a client or an agent sent becomes a wildcard, or makes a policy invalid.
 
-use super::names::caller_name;
+use crate::names::caller_name;
+use crate::time::{date, rfc3339};
 use sealane_api::observed_calls::{ExitChoice, Failover, OutsidePeer, Peer, PeerCaveat, SeenCall};
 use sealane_core::identity::SpiffeId;
 use sealane_core::text::name_list;
-use sealane_core::time::Millis;
 use sealane_route::egress::RuleTarget;
 use sealane_route::spec::{
     AccessRuleSpec, EgressProtocol, EgressRuleSpec, MAX_LIST_ITEMS, Port, PortEntry, ViaSpec, to_json,
 };
-use sealane_trust::clock::rfc3339;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-#[derive(Clone)]
-pub(super) struct SuggestedRule {
-    pub(super) evidence: Vec<String>,
-    pub(super) fields: Value,
+#[derive(Debug, Clone)]
+pub(crate) struct SuggestedRule {
+    pub(crate) evidence: Vec<String>,
+    pub(crate) fields: Value,
 }
 
 /// The calls of one caller, or to one destination.
@@ -41,7 +40,7 @@ impl<'a> Evidence<'a> {
 impl fmt::Display for Evidence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some((failover, last_ms)) = self.last_ms.first_key_value() else { return Ok(()) };
-        let time = rfc3339(Millis(*last_ms));
+        let time = rfc3339(*last_ms);
         match failover {
             None => write!(f, "last seen {}", date(&time)),
             Some(failover) => write!(f, "{failover}; last seen {} in {}", date(&time), failover.from),
@@ -49,13 +48,8 @@ impl fmt::Display for Evidence<'_> {
     }
 }
 
-/// The day of a time in RFC 3339. With a finer unit, two suggestions for the same traffic would differ.
-pub(super) fn date(time: &str) -> &str {
-    time.split_once('T').map_or(time, |(date, _)| date)
-}
-
 /// One rule for each identity, with the clusters that use the same ports.
-pub(super) fn access_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
+pub(crate) fn access_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
     let mut callers = BTreeMap::<_, Evidence<'_>>::new();
     for call in calls {
         let Peer::Mtls { caller, .. } = &call.peer else { continue };
@@ -132,7 +126,7 @@ impl<'a> RuleDestination<'a> {
 }
 
 /// One rule for each outside host.
-pub(super) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
+pub(crate) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
     let mut destinations = BTreeMap::<_, BTreeMap<&str, Evidence<'_>>>::new();
     for call in calls {
         let Peer::Outside(to) = &call.peer else { continue };
@@ -149,7 +143,7 @@ pub(super) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
 }
 
 /// What a reviewer must know about the names that were not verified.
-pub(super) fn caveat_notes(calls: &[&SeenCall]) -> Vec<String> {
+pub(crate) fn caveat_notes(calls: &[&SeenCall]) -> Vec<String> {
     let mut hosts = BTreeMap::<_, BTreeSet<&str>>::new();
     for call in calls {
         if let Peer::Outside(OutsidePeer { host, caveat: Some(caveat), via: None, .. }) = &call.peer {

@@ -1,0 +1,27 @@
+//! What the servers conclude from the calls that agents have observed. The agent that has the policies decides about each call.
+//!
+//! - `federation_calls`: merges the answers of all agents, and says what they cover.
+//! - `expected`: predicts the calls of a cluster, including those after a failover.
+//! - `suggestion`, `rules`: the policies of `sealane access suggest`.
+//! - `preview`: the refusals that `sealane what-if` lists.
+//! - `failover`: the input of the problem `failover-refused`.
+//! - `names`, `time`: selectors, names and times as text.
+//!
+//! Invariant: no I/O, clock or randomness.
+
+mod expected;
+mod failover;
+mod federation_calls;
+mod names;
+mod preview;
+mod rules;
+mod suggestion;
+#[cfg(test)]
+mod tests;
+mod time;
+
+pub use expected::{ExpectedCalls, expected_calls};
+pub use failover::refused_failovers;
+pub use federation_calls::{FederationCalls, mark_truncated};
+pub use preview::CheckedCalls;
+pub use suggestion::PolicyDrafts;
