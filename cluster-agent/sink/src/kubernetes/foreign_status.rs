@@ -75,8 +75,8 @@ impl StatusSnapshot for ForeignSnapshot {
         };
         let desired = conditions(self.reports.get(key)?, stored, generation);
         Some(StatusPatch {
-            kind: kind.as_str(),
-            api_version: "sealane.dev/v1alpha1",
+            kind: kind.kind(),
+            version: kind.kind().versions()[0],
             object: ObjectName { namespace: name.namespace.to_string(), name: name.name.to_string() },
             update: StatusUpdate::MergeConditions { stored, desired },
         })

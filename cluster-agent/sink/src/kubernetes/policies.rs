@@ -7,7 +7,6 @@ pub mod events;
 
 use super::status_writer::{StatusPatch, StatusSnapshot, StatusSource, StatusUpdate, run_status_writer};
 use kube::Client;
-use kube::api::{ApiResource, GroupVersionKind};
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::access_status::{ProxyAccessReports, access_statuses};
@@ -17,6 +16,7 @@ use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::policy_status::PolicyStatus;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::token_keys::KeySetStatuses;
+use sealane_core::kind::Kind;
 use sealane_runtime::watch_ext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -73,32 +73,13 @@ impl PolicyStatusInputs {
         egress_statuses(&self.index.read().unwrap_or_else(PoisonError::into_inner), &gaps, &config)
     }
 
-    fn wanted_of_all_kinds(&mut self) -> BTreeMap<(PolicyKind, PolicyKey), PolicyStatus> {
+    fn wanted_of_all_kinds(&mut self) -> BTreeMap<(Kind, PolicyKey), PolicyStatus> {
         self.config.mark_unchanged();
         let access =
-            self.access_statuses().into_iter().map(|(key, status)| ((PolicyKind::Access, key), status));
+            self.access_statuses().into_iter().map(|(key, status)| ((Kind::AccessPolicy, key), status));
         let egress =
-            self.egress_statuses().into_iter().map(|(key, status)| ((PolicyKind::Egress, key), status));
+            self.egress_statuses().into_iter().map(|(key, status)| ((Kind::EgressPolicy, key), status));
         access.chain(egress).collect()
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PolicyKind {
-    Access,
-    Egress,
-}
-
-impl PolicyKind {
-    fn name(self) -> &'static str {
-        match self {
-            PolicyKind::Access => "AccessPolicy",
-            PolicyKind::Egress => "EgressPolicy",
-        }
-    }
-
-    fn resource(self) -> ApiResource {
-        ApiResource::from_gvk(&GroupVersionKind::gvk("sealane.dev", "v1alpha1", self.name()))
     }
 }
 
@@ -142,10 +123,10 @@ impl StatusSource for PolicyStatusSource {
 }
 
 #[derive(Default)]
-struct PolicySnapshot(BTreeMap<(PolicyKind, PolicyKey), PolicyStatus>);
+struct PolicySnapshot(BTreeMap<(Kind, PolicyKey), PolicyStatus>);
 
 impl StatusSnapshot for PolicySnapshot {
-    type Key = (PolicyKind, PolicyKey);
+    type Key = (Kind, PolicyKey);
 
     fn changed_since(&self, before: &Self) -> BTreeSet<Self::Key> {
         self.0.keys().filter(|key| before.0.get(*key) != self.0.get(*key)).cloned().collect()
@@ -154,8 +135,8 @@ impl StatusSnapshot for PolicySnapshot {
     fn patch(&self, key: &Self::Key) -> Option<StatusPatch<'_>> {
         let (status, (kind, policy)) = (self.0.get(key)?, key);
         Some(StatusPatch {
-            kind: kind.name(),
-            api_version: "sealane.dev/v1alpha1",
+            kind: *kind,
+            version: kind.versions()[0],
             object: ObjectName { namespace: policy.namespace.to_string(), name: policy.name.clone() },
             update: StatusUpdate::ApplyConditions {
                 generation: status.generation,

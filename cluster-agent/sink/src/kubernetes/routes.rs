@@ -31,9 +31,9 @@ impl StatusSnapshot for RouteStatuses {
     fn patch(&self, key: &ObjectKey) -> Option<StatusPatch<'_>> {
         let stored = self.stored_status(key)?;
         Some(StatusPatch {
-            kind: key.kind.as_str(),
+            kind: key.kind.kind(),
             object: ObjectName { namespace: key.namespace.to_string(), name: key.name.clone() },
-            api_version: &stored.api_version,
+            version: stored.api_version.rsplit('/').next()?,
             update: StatusUpdate::MergeFields {
                 resource_version: &stored.resource_version,
                 stored: &stored.status,

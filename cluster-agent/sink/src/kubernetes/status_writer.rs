@@ -90,7 +90,7 @@ pub(super) async fn run_status_writer<S: StatusSource>(
             let Some(patch) = seen.patch(&key) else { continue };
             let Err(error) = patch.send(&client).await else { continue };
             if std::mem::replace(&mut last_error, error.to_string()) != last_error {
-                tracing::warn!(kind = patch.kind, object = %patch.object, %error, "cannot write a status");
+                tracing::warn!(kind = patch.kind.name(), object = %patch.object, %error, "cannot write a status");
             }
             failed.insert(key);
             if error.status().is_none() {

@@ -54,9 +54,9 @@ impl StatusSnapshot for IngressStatuses {
             desired["addresses"] = json!(addresses);
         }
         Some(StatusPatch {
-            kind: kind.as_str(),
+            kind: kind.kind(),
             object: name.clone(),
-            api_version: &object.api_version,
+            version: object.api_version.rsplit('/').next()?,
             update: StatusUpdate::MergeFields {
                 resource_version: &object.resource_version,
                 stored: &object.status,

@@ -3,7 +3,6 @@
 //! Invariant: each agent replica reports on the proxies connected to it, whether or not it is the leader. So every denial is
 //! reported by one replica.
 
-use super::PolicyKind;
 use crate::kubernetes::api::{SinkRequestError, with_write_timeout};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
@@ -14,6 +13,7 @@ use sealane_agent_model::access_status::{DeniedCallers, callers_refused, denied_
 use sealane_agent_model::desired::ConditionDraft;
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_core::kind::Kind;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -49,7 +49,8 @@ pub async fn run_policy_event_recorder(
     mut recorder: PolicyEventRecorder,
     stop: CancellationToken,
 ) {
-    let (resource, mut last_events) = (PolicyKind::Access.resource(), LastPolicyEvents::new());
+    let resource = sealane_agent_k8s::api_resource(Kind::AccessPolicy, Kind::AccessPolicy.versions()[0]);
+    let mut last_events = LastPolicyEvents::new();
     loop {
         let now = Instant::now();
         for (key, draft) in recorder.due(&mut last_events, now) {

@@ -2,10 +2,11 @@
 
 use crate::kubernetes::api::{SinkRequestError, with_write_timeout};
 use kube::Client;
-use kube::api::{Api, ApiResource, GroupVersionKind, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams};
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
+use sealane_core::kind::Kind;
 use sealane_core::labels::MANAGER_NAME;
 use sealane_trust::clock;
 use serde::Deserialize;
@@ -13,8 +14,9 @@ use serde_json::{Value, json};
 
 /// The desired status of one object.
 pub(in crate::kubernetes) struct StatusPatch<'a> {
-    pub(in crate::kubernetes) kind: &'static str,
-    pub(in crate::kubernetes) api_version: &'a str,
+    pub(in crate::kubernetes) kind: Kind,
+    /// The API version, without the group.
+    pub(in crate::kubernetes) version: &'a str,
     pub(in crate::kubernetes) object: ObjectName,
     pub(in crate::kubernetes) update: StatusUpdate<'a>,
 }
@@ -56,8 +58,7 @@ impl StatusPatch<'_> {
     }
 
     fn api(&self, client: &Client) -> Api<LenientObject> {
-        let (group, version) = self.api_version.split_once('/').unwrap_or_default();
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, self.kind));
+        let resource = sealane_agent_k8s::api_resource(self.kind, self.version);
         match self.object.namespace.as_str() {
             "" => Api::all_with(client.clone(), &resource),
             namespace => Api::namespaced_with(client.clone(), namespace, &resource),
@@ -86,8 +87,8 @@ impl StatusPatch<'_> {
             return Ok(());
         }
         let body = json!({
-            "apiVersion": self.api_version,
-            "kind": self.kind,
+            "apiVersion": self.kind.api_version(self.version),
+            "kind": self.kind.name(),
             "metadata": {"name": name, "namespace": namespace, "resourceVersion": object.metadata.resource_version},
             "status": {"conditions": conditions},
         });
@@ -111,7 +112,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     /// Sends a patch to an API server that responds to writes with `code`. Returns whether it needs no retry, and the requests.
-    async fn send(kind: &'static str, update: StatusUpdate<'_>, code: u16) -> (bool, Vec<String>) {
+    async fn send(kind: Kind, update: StatusUpdate<'_>, code: u16) -> (bool, Vec<String>) {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let log = requests.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -126,7 +127,7 @@ mod tests {
             ))
         });
         let object = ObjectName { namespace: "shop".to_owned(), name: "a".to_owned() };
-        let patch = StatusPatch { kind, api_version: "sealane.dev/v1alpha1", object, update };
+        let patch = StatusPatch { kind, version: "v1alpha1", object, update };
         let result = patch.send(&Client::new(service, "default")).await;
         (result.is_ok(), requests.lock().unwrap().clone())
     }
@@ -142,13 +143,19 @@ mod tests {
         {
             let desired = json!({"ancestors": [{}]});
             let update = StatusUpdate::MergeFields { resource_version: "1", stored: &Value::Null, desired };
-            assert_eq!(send("TrafficPolicy", update, code).await, (fields_done, merge("trafficpolicies")));
+            assert_eq!(
+                send(Kind::TrafficPolicy, update, code).await,
+                (fields_done, merge("trafficpolicies"))
+            );
             let update = StatusUpdate::MergeConditions { stored: &[], desired: conditions.clone() };
-            assert_eq!(send("ForeignMesh", update, code).await, (merged, merge("foreignmeshes")));
+            assert_eq!(send(Kind::ForeignMesh, update, code).await, (merged, merge("foreignmeshes")));
             let update = StatusUpdate::ApplyConditions { generation: None, drafts: &drafts };
-            assert_eq!(send("AccessPolicy", update, code).await, (applied, apply.map(str::to_owned).into()));
+            assert_eq!(
+                send(Kind::AccessPolicy, update, code).await,
+                (applied, apply.map(str::to_owned).into())
+            );
         }
         let unchanged = StatusUpdate::MergeConditions { stored: &conditions, desired: conditions.clone() };
-        assert_eq!(send("ForeignMesh", unchanged, 500).await, (true, Vec::new()));
+        assert_eq!(send(Kind::ForeignMesh, unchanged, 500).await, (true, Vec::new()));
     }
 }
