@@ -4,12 +4,13 @@ use crate::controller::admission_error;
 use crate::manifest_input;
 use anyhow::{Result, ensure};
 use clap::Args;
-use sealane_agent::validate::{ValidatedObject, validate};
+use sealane_agent::validate::{ManifestText, UncheckedReason, ValidatedObject, validate_files};
 use sealane_agent_model::index::{FieldError, FieldErrors};
 use sealane_client::output::{self, OutputFormat};
 use sealane_core::text::one_line;
 use serde::Serialize;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,8 +22,11 @@ Examples:
   sealane validate -f manifests/ -o json         all YAML and JSON files, with subfolders
   helm template shop ./shop | sealane validate -f -
 
-The exit code is 1 if an object is invalid, a file is unreadable, or the input has no objects. Warnings, such as a \
+All files are checked together, as the objects of one cluster. The exit code is 1 if an object is invalid, a file is unreadable, or the input has no objects. Warnings, such as a \
 shadowed route or an injected fault, do not change it.";
+
+/// The most Services, Pods and the like that the text names. The JSON output has all.
+const MAX_NAMED_BUILT_INS: usize = 5;
 
 /// Arguments of `sealane validate`.
 #[derive(Debug, Args)]
@@ -43,6 +47,25 @@ struct ValidationReport {
     /// Valid settings that have no effect, or that fail requests.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<ValidationError>,
+    /// The skipped objects that the agent may read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unchecked: Vec<UncheckedObject>,
+}
+
+#[derive(Debug, Serialize)]
+struct UncheckedObject {
+    file: String,
+    object: Option<String>,
+    #[serde(serialize_with = "serialize_reason")]
+    reason: UncheckedReason,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn serialize_reason<S: serde::Serializer>(
+    reason: &UncheckedReason,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(reason)
 }
 
 #[derive(Debug, Serialize)]
@@ -75,7 +98,12 @@ impl ValidationReport {
             });
             Vec::new()
         });
-        for ValidatedObject { object, errors, warnings } in objects {
+        for ValidatedObject { object, errors, warnings, unchecked } in objects {
+            self.unchecked.extend(unchecked.map(|reason| UncheckedObject {
+                file: file.clone(),
+                object: object.clone(),
+                reason,
+            }));
             *(if errors.is_some() { &mut self.checked } else { &mut self.skipped }) += 1;
             for (found, list) in
                 [(errors.unwrap_or_default(), &mut self.errors), (warnings, &mut self.warnings)]
@@ -103,7 +131,25 @@ impl ValidationReport {
             summary += &format!(", {}", count(self.warnings.len(), "warning"));
         }
         let warnings = self.warnings.iter().map(|warning| one_line(format!("warning: {warning}")));
-        lines.chain(warnings).chain([summary]).collect::<Vec<_>>().join("\n")
+        lines.chain(warnings).chain(self.unchecked_lines()).chain([summary]).collect::<Vec<_>>().join("\n")
+    }
+
+    /// One line for each reason.
+    fn unchecked_lines(&self) -> impl Iterator<Item = String> {
+        let mut by_reason = BTreeMap::<_, Vec<String>>::new();
+        for UncheckedObject { file, object, reason } in &self.unchecked {
+            by_reason
+                .entry(*reason)
+                .or_default()
+                .push(object.clone().unwrap_or_else(|| format!("an object in {file}")));
+        }
+        by_reason.into_iter().map(|(reason, mut names)| {
+            if reason == UncheckedReason::BuiltInKind && names.len() > MAX_NAMED_BUILT_INS {
+                let more = names.drain(MAX_NAMED_BUILT_INS..).count();
+                names.push(format!("and {more} more"));
+            }
+            one_line(format!("not checked: {} ({reason})", names.join(", ")))
+        })
     }
 }
 
@@ -113,11 +159,15 @@ impl ValidationReport {
 /// Fails if the input has no objects, which usually means that the program that wrote it failed.
 pub fn run(args: &ValidateArgs, format: OutputFormat) -> Result<ExitCode> {
     let mut report = ValidationReport::default();
-    for file in manifest_input::files(&args.file)? {
-        report.add(
-            &file,
-            manifest_input::read(&file).and_then(|bytes| validate(&file, bytes, check_admission)),
-        );
+    let (paths, mut files) = (manifest_input::files(&args.file)?, Vec::new());
+    for path in &paths {
+        match manifest_input::read(path) {
+            Ok(bytes) => files.push((path.as_path(), ManifestText::decode(bytes))),
+            Err(reason) => report.add(path, Err(reason)),
+        }
+    }
+    for ((path, _), objects) in files.iter().zip(validate_files(&files, check_admission)) {
+        report.add(path, objects);
     }
     ensure!(report.checked + report.skipped + report.errors.len() > 0, "the input has no objects");
     output::print(format, &report, ValidationReport::text)?;

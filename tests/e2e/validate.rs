@@ -68,12 +68,35 @@ fn objects_in_the_guides_are_valid() -> Result<()> {
                 .map(str::to_owned),
         );
     }
-    // Each example gets its own file, because those of different guides may conflict.
-    let folder = tempfile::tempdir()?;
-    for (at, text) in objects.iter().enumerate() {
-        std::fs::write(folder.path().join(format!("{at}.yaml")), text)?;
+    // Each example gets its own run, because those of different guides may conflict.
+    let mut checked = 0;
+    for text in &objects {
+        let (code, output) = validate(&root(), &["-f", "-"], text)?;
+        ensure!(code == Some(0), "{text}\n{output}");
+        checked += usize::from(!output.contains("0 objects checked"));
     }
+    ensure!(checked > 0, "the guides have no object of Sealane");
+    Ok(())
+}
+
+#[test]
+fn a_route_is_checked_with_the_gateway_of_another_file() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let write = |kind: &str, spec: &str| {
+        let text = format!(
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: {kind}\nmetadata: {{name: public}}\nspec: {spec}\n"
+        );
+        std::fs::write(folder.path().join(format!("{kind}.yaml")), text)
+    };
+    write("HTTPRoute", "{parentRefs: [{name: public}], rules: [{backendRef: [{name: cart, port: 80}]}]}")?;
+    let named = "not checked: HTTPRoute public (belongs to no Gateway of Sealane in these files)\n\
+                 0 objects checked, 1 skipped, 0 errors\n";
+    assert_eq!(validate(folder.path(), &["-f", "."], "")?, (Some(0), named.to_owned()));
+    write("Gateway", "{gatewayClassName: sealane, listeners: [{name: web, port: 80, protocol: HTTP}]}")?;
     let (code, output) = validate(folder.path(), &["-f", "."], "")?;
-    ensure!(code == Some(0) && !output.starts_with("0 "), "{output}");
+    ensure!(
+        code == Some(1) && output.contains("HTTPRoute.yaml:4: HTTPRoute public: spec.rules[0]"),
+        "{output}"
+    );
     Ok(())
 }

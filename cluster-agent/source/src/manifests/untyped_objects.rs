@@ -54,7 +54,9 @@ impl ManifestText {
 }
 
 impl UntypedObject<'_> {
-    pub(super) fn text(&self) -> &str {
+    /// The object as a document of its own.
+    #[must_use]
+    pub fn text(&self) -> &str {
         &self.piece.text
     }
 

@@ -1,30 +1,30 @@
-//! Checks a file's Sealane objects and routes with the agent's parsers and route compiler, for `sealane validate`. It
-//! needs no cluster, so it does not check what a reference points to.
+//! Checks the objects of some files with the agent's parsers and route compiler, for `sealane validate`. It needs no cluster, so
+//! it does not check what a reference points to.
+//!
+//! Invariant: the result does not depend on how the objects are split into files.
 
+mod between_objects;
 mod gateways;
 
 use super::documents::{ParsedDocument, parse_document};
-use super::untyped_objects::ManifestText;
+use super::untyped_objects::UntypedObject;
 use super::yaml::untyped;
 use super::{MAX_FOLDERS, scan};
 use sealane_agent_model::access_findings::rule_findings;
 use sealane_agent_model::index::policy::header_errors;
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, describe_parse_error};
-use sealane_agent_model::routing::check_offline;
 use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::kind::Kind;
 use sealane_core::name::ClusterName;
 use sealane_core::text::is_likely_typo;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{GATEWAY_GROUP, RoutingObject, SCOPE_ANNOTATION, TargetKind};
 use sealane_runtime::error_text::describe_io_error;
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub use super::MAX_MANIFEST_BYTES;
-
-/// The Kubernetes kinds that the agent reads. Its rules for them apply only to manifest clusters, so they are skipped.
-const BUILT_IN_KINDS: [&str; 6] = ["Service", "Pod", "Node", "Namespace", "Endpoints", "EndpointSlice"];
+pub use super::untyped_objects::ManifestText;
 
 /// Checks an object that the agent does not read. Returns `None` to skip it.
 pub type ExtraCheck = fn(&Value) -> Option<FieldErrors>;
@@ -38,6 +38,35 @@ pub struct ValidatedObject {
     pub errors: Option<Vec<(usize, FieldError)>>,
     /// The findings about an object without errors, with their lines.
     pub warnings: Vec<(usize, FieldError)>,
+    /// Why a skipped object was not checked, although the agent may read it.
+    pub unchecked: Option<UncheckedReason>,
+}
+
+/// Why an object of a kind that the agent reads cannot be checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UncheckedReason {
+    /// Only a Gateway of Sealane would make the object Sealane's.
+    NoGateway,
+    /// The agent's rules for a Service, a Pod or the like apply only to manifest clusters.
+    BuiltInKind,
+}
+
+impl std::fmt::Display for UncheckedReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::NoGateway => "belongs to no Gateway of Sealane in these files",
+            Self::BuiltInKind => "Kubernetes validates this kind",
+        })
+    }
+}
+
+/// One object of a run.
+struct InputObject<'a> {
+    /// The position and the path of its file.
+    file: (usize, &'a Path),
+    text: UntypedObject<'a>,
+    whole: Value,
+    parsed: ParsedDocument,
 }
 
 /// The YAML and JSON files in a folder and its subfolders, without hidden ones.
@@ -53,50 +82,99 @@ pub fn manifest_files(folder: &Path) -> Result<Vec<PathBuf>, String> {
     }
 }
 
-/// Checks all objects of a file.
+/// Checks all objects of one file.
 ///
 /// # Errors
 /// Fails if the file has too many documents.
 pub fn validate(path: &Path, bytes: Vec<u8>, extra: ExtraCheck) -> Result<Vec<ValidatedObject>, String> {
-    let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-    let text = ManifestText::decode(bytes);
-    let objects = text.objects()?;
-    let (mut validated, mut routes, mut definitions) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    let documents: Vec<_> = objects.iter().map(|object| parse_document(object.text(), is_json)).collect();
-    let gateways = gateways::FileGateways::of(&documents);
-    for (at, (object, parsed)) in objects.iter().zip(documents).enumerate() {
-        let whole: Value = untyped(object.text()).unwrap_or_default();
-        let parsed = gateways.check(parsed);
-        if let ParsedDocument::Valid(IndexedObject::Route(route), _) = &parsed {
-            routes.insert(route.object.meta.key.to_string(), (at, route.object.clone()));
-        }
-        let located = |errors: FieldErrors| errors.into_iter().map(|e| object.locate(e)).collect();
-        let (name, mut errors) = (display_name(&whole), check(parsed, &whole, extra));
-        if let (Some(name), Some(errors)) = (&name, errors.as_mut().filter(|errors| errors.is_empty()))
-            && *definitions.entry(name.clone()).or_insert_with(|| whole["spec"].clone()) != whole["spec"]
-        {
-            errors.push(FieldError::new(
-                "metadata.name",
-                "is defined twice in this file, with different specs",
-            ));
-        }
-        validated.push(ValidatedObject { object: name, errors: errors.map(located), warnings: Vec::new() });
+    validate_files(&[(path, ManifestText::decode(bytes))], extra).remove(0)
+}
+
+/// Checks the objects of all files together. Returns the objects of each file, or an error if it has too many documents.
+#[must_use]
+pub fn validate_files(
+    files: &[(&Path, ManifestText)],
+    extra: ExtraCheck,
+) -> Vec<Result<Vec<ValidatedObject>, String>> {
+    let (mut results, mut objects) = (Vec::new(), Vec::new());
+    for (at, (path, text)) in files.iter().enumerate() {
+        let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+        results.push(text.objects().map(|found| {
+            objects.extend(found.into_iter().map(|text| {
+                let (whole, parsed) =
+                    (untyped(text.text()).unwrap_or_default(), parse_document(text.text(), is_json));
+                InputObject { file: (at, *path), text, whole, parsed }
+            }));
+            Vec::new()
+        }));
     }
-    let report = check_offline(routes.values().map(|(_, route)| RoutingObject::clone(route)));
-    for (key, reason) in report.refusals {
-        let at = routes[&key.to_string()].0;
-        validated[at]
-            .errors
-            .get_or_insert_default()
-            .push(objects[at].locate(FieldError::new("spec", reason)));
-    }
-    for finding in report.findings {
-        let at = routes[&finding.object].0;
-        if validated[at].errors.as_ref().is_some_and(Vec::is_empty) {
-            validated[at].warnings.push(objects[at].locate(field_error(finding)));
+    let gateways = gateways::InputGateways::of(objects.iter().map(|object| &object.parsed));
+    let mut validated = Vec::from_iter(objects.iter().map(|object| check_object(object, &gateways, extra)));
+    between_objects::check(&objects, &mut validated);
+    for (object, validated) in objects.iter().zip(validated) {
+        if let Ok(of_file) = &mut results[object.file.0] {
+            of_file.push(validated);
         }
     }
-    Ok(validated)
+    results
+}
+
+fn check_object(
+    object: &InputObject<'_>,
+    gateways: &gateways::InputGateways,
+    extra: ExtraCheck,
+) -> ValidatedObject {
+    let whole = &object.whole;
+    let errors = check(gateways.check(object.parsed.clone()), whole, extra);
+    let is_read = matches!(object.parsed, ParsedDocument::Valid(..));
+    let unchecked = if is_built_in(whole) {
+        Some(UncheckedReason::BuiltInKind)
+    } else {
+        is_read.then_some(UncheckedReason::NoGateway)
+    };
+    ValidatedObject {
+        object: display_name(whole),
+        unchecked: unchecked.filter(|_| errors.is_none()),
+        errors: errors.map(|errors| errors.into_iter().map(|error| object.text.locate(error)).collect()),
+        warnings: Vec::new(),
+    }
+}
+
+/// Whether the agent reads the object as a fact about the cluster, and not as configuration.
+fn is_built_in(whole: &Value) -> bool {
+    let Some(kind) = whole["kind"].as_str().and_then(Kind::parse) else { return false };
+    let is_built_in = match kind {
+        Kind::Namespace | Kind::Node | Kind::Service | Kind::EndpointSlice | Kind::Pod | Kind::Endpoints => true,
+        // These are checked.
+        Kind::ServiceExport
+        | Kind::AccessPolicy
+        | Kind::EgressPolicy
+        | Kind::GrpcRoute
+        | Kind::HttpRoute
+        | Kind::TlsRoute
+        | Kind::TcpRoute
+        | Kind::TrafficPolicy
+        | Kind::ReferenceGrant
+        | Kind::ForeignMesh
+        | Kind::ForeignService
+        | Kind::GatewayClass
+        | Kind::Gateway
+        | Kind::ListenerSet
+        | Kind::BackendTlsPolicy
+        | Kind::Secret
+        | Kind::ConfigMap
+        // The agent's source does not read these.
+        | Kind::ServiceImport
+        | Kind::ClusterProperty
+        | Kind::Lease
+        | Kind::ServiceAccount
+        | Kind::Deployment
+        | Kind::StatefulSet
+        | Kind::DaemonSet
+        | Kind::ClusterRole
+        | Kind::ClusterRoleBinding => false,
+    };
+    is_built_in && matches!(whole["apiVersion"].as_str(), Some("v1" | "discovery.k8s.io/v1"))
 }
 
 fn field_error(finding: ConfigFinding) -> FieldError {
@@ -130,7 +208,7 @@ fn display_name(whole: &Value) -> Option<String> {
 /// The errors of one object, or `None` to skip it.
 fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<FieldErrors> {
     let [version, kind] = ["apiVersion", "kind"].map(|name| whole[name].as_str().unwrap_or_default());
-    if matches!(version, "v1" | "discovery.k8s.io/v1") && BUILT_IN_KINDS.contains(&kind) {
+    if is_built_in(whole) {
         return None;
     }
     match parsed {
@@ -309,6 +387,50 @@ spec:
             let file = file.replace(old, new);
             assert_eq!(errors(file.replace("Name: sealane", "Name: other")), None, "{new}");
             assert_eq!(errors(file), Some(vec![expected.to_owned()]), "{new}");
+        }
+    }
+
+    #[test]
+    fn files_are_checked_together() {
+        let gateway = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: public},\n\
+            spec: {gatewayClassName: sealane, listeners: [{name: web, port: 81, protocol: HTTP}]}}";
+        let typo = ROUTE
+            .replace("group: '', kind: Service, name: cart", "name: public")
+            .replace("backendRefs", "backendRef");
+        let grpc = ROUTE.replace("HTTPRoute", "GRPCRoute");
+        let (other_port, other_name) =
+            (ROUTE.replace("80", "81"), ROUTE.replace("name: cart\n", "name: rollout\n"));
+        let mesh = |name: &str| {
+            format!(
+                "apiVersion: sealane.dev/v1alpha1\nkind: ForeignMesh\nmetadata: {{name: {name}}}\n\
+                spec: {{trustDomain: a.test, bundle: {{url: 'https://a.test'}}}}"
+            )
+        };
+        let (mesh, same_domain) = (mesh("a"), mesh("b"));
+        let policy = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {name: a}\n\
+            spec: {rules: [{identities: ['spiffe://cluster.local/ns/a/sa/b']}]}";
+        let secret =
+            "apiVersion: v1\nkind: Secret\nmetadata: {name: tls}\nstringData: {tls.crt: '', tls.key: ''}";
+        let https = gateway.replace("HTTP}", "HTTPS, tls: {certificateRefs: [{name: tls}]}}");
+        for (first, second, expected) in [
+            (gateway, &*typo, "error spec.rules[0].backendRef"),
+            (ROUTE, &typo.replace("name: cart\n", "name: other\n"), "NoGateway"),
+            (&grpc, ROUTE, "error spec"),
+            (ROUTE, &other_port, "error metadata.name"),
+            (ROUTE, &other_name, "warning spec.rules"),
+            (&mesh, &same_domain, "error spec.trustDomain"),
+            (&mesh, policy, "warning spec.rules[0]"),
+            (&mesh.replace("Domain: a.test", "Domain: cluster.local"), policy, ""),
+            (&https, secret, "error tls.crt"),
+            (gateway, secret, "NoGateway"),
+            (gateway, "apiVersion: v1\nkind: Service\nmetadata: {name: a}", "BuiltInKind"),
+        ] {
+            let files = [first, second].map(|text| (Path::new("-"), ManifestText::decode(text.into())));
+            let object = validate_files(&files, |_| None).remove(1).unwrap().remove(0);
+            let errors = object.errors.iter().flatten().map(|(_, error)| format!("error {}", error.field));
+            let warnings = object.warnings.iter().map(|(_, warning)| format!("warning {}", warning.field));
+            let found = errors.chain(warnings).chain(object.unchecked.map(|reason| format!("{reason:?}")));
+            assert_eq!(Vec::from_iter(found).join(", "), expected, "{second}");
         }
     }
 

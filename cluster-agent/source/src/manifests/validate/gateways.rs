@@ -1,6 +1,6 @@
-//! Checks a file's Gateways with the agent's translation.
+//! Checks the Gateways of a run with the agent's translation.
 //!
-//! Only a Gateway names its class. So another object is checked only if the file shows that it belongs to a Gateway of Sealane.
+//! Only a Gateway names its class. So another object is checked only if the files show that it belongs to a Gateway of Sealane.
 
 use crate::manifests::documents::ParsedDocument;
 use sealane_agent_ingress::inputs::{
@@ -15,7 +15,7 @@ use sealane_route::object::{RoutingObject, Target};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The reasons of conditions that no object in another file can correct.
+/// The reasons of conditions that no other object in the cluster can correct.
 const CERTAIN_REASONS: [Reason; 9] = [
     Reason::Invalid,
     Reason::UnsupportedAddress,
@@ -28,10 +28,10 @@ const CERTAIN_REASONS: [Reason; 9] = [
     Reason::NoMatchingListenerHostname,
 ];
 
-/// The routes of a file, in a cluster that permits every reference.
-struct FileFacts(Vec<Arc<RoutingObject>>);
+/// The routes of a run, in a cluster that permits every reference.
+struct InputFacts(Vec<Arc<RoutingObject>>);
 
-impl ClusterFacts for FileFacts {
+impl ClusterFacts for InputFacts {
     fn routes(&self) -> Vec<Arc<RoutingObject>> {
         self.0.clone()
     }
@@ -49,11 +49,11 @@ impl ClusterFacts for FileFacts {
     }
 }
 
-/// The translation of one file's objects.
-pub(super) struct FileGateways(Translation);
+/// The translation of all objects of a run.
+pub(super) struct InputGateways(Translation);
 
-impl FileGateways {
-    pub(super) fn of(documents: &[ParsedDocument]) -> Self {
+impl InputGateways {
+    pub(super) fn of<'a>(documents: impl Iterator<Item = &'a ParsedDocument>) -> Self {
         let (mut objects, mut routes) = (IngressObjects::default(), Vec::new());
         for document in documents {
             match document {
@@ -66,7 +66,7 @@ impl FileGateways {
             }
         }
         let options = IngressOptions { namespaces: IngressNamespaces::All, own_namespace: None };
-        Self(Translator::default().translate(&objects, &FileFacts(routes), &options))
+        Self(Translator::default().translate(&objects, &InputFacts(routes), &options))
     }
 
     /// Adds the translation's errors to a document. An object that may be another controller's becomes ignored.
@@ -89,11 +89,15 @@ impl FileGateways {
             .or(object.data_error())
             .map(|error| vec![FieldError::new(&error.field, &error.reason)]);
         let Some(status) = self.0.statuses.get(&(object.kind, object.name.clone())) else {
-            let has_no_class = !matches!(
-                object.kind,
-                IngressKind::GatewayClass | IngressKind::Gateway | IngressKind::ListenerSet
-            );
-            return (has_no_class && !self.0.statuses.is_empty()).then(|| invalid.unwrap_or_default());
+            let mut gateways = self.0.gateways.values();
+            let may_be_used = match object.kind {
+                IngressKind::GatewayClass | IngressKind::Gateway | IngressKind::ListenerSet => false,
+                IngressKind::Secret => {
+                    gateways.any(|gateway| gateway.certificates.contains_key(&object.name.to_string()))
+                }
+                IngressKind::BackendTlsPolicy | IngressKind::ConfigMap => !self.0.statuses.is_empty(),
+            };
+            return may_be_used.then(|| invalid.unwrap_or_default());
         };
         let listeners = status.listeners.iter().enumerate();
         let listeners = listeners
