@@ -245,7 +245,7 @@ pub enum Command {
     /// Write AccessPolicies and EgressPolicies from observed connections.
     #[command(subcommand, after_help = access::HELP)]
     Access(AccessCommand),
-    /// Wait until a route, a TrafficPolicy, an EgressPolicy or a revision is in force in every cluster and proxy.
+    /// Wait until routes, policies, exports, Gateways or a revision are in force in every cluster and proxy.
     #[command(after_help = wait::HELP)]
     Wait(WaitArgs),
     /// Check routes, policies and exports in files, and name the line and field of each error. Works offline.

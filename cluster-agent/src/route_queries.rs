@@ -19,12 +19,11 @@ mod simulate;
 
 pub use absence::ObjectSource;
 pub use list::ListSources;
+pub use rollout::ForeignSources;
 
 use crate::proxy_api::registry::ProxyRegistry;
 use explain_egress::EgressExplainer;
-use sealane_agent_model::index::{
-    ClusterIndex, IndexedEgressPolicy, IndexedObjectKey, IngressSync, PolicyKey,
-};
+use sealane_agent_model::index::{ClusterIndex, IngressSync};
 use sealane_agent_model::observed_calls::ObservedCalls;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
@@ -50,6 +49,8 @@ pub struct RouteQuerySources {
     pub cluster: ClusterName,
     /// What the lists of routes and policies are made from.
     pub lists: ListSources,
+    /// The state of the foreign meshes and services.
+    pub foreign: ForeignSources,
     /// The proxies' shared configuration.
     pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The index of the cluster's objects.
@@ -79,7 +80,8 @@ impl RouteQuerySources {
                     .list(cluster, category, &filter)
                     .ok_or("the agent has not read its cluster yet")?,
             ),
-            RouteQuery::Rollout { objects, revision } => {
+            RouteQuery::Rollout { mut objects, other_objects, revision } => {
+                objects.extend(other_objects);
                 RouteAnswer::Rollout(self.rollout(config, proxies, &objects, revision.as_deref())?)
             }
             RouteQuery::Explain { service, request, ejections } => {
@@ -159,9 +161,18 @@ impl RouteQuerySources {
             proxies
                 .retain(|proxy| !rollout::is_starting(proxy.status.pod.as_deref(), &proxy.routes, is_ready));
         }
-        let mut rollout =
-            rollout::check(&self.index, config, ingress.as_deref(), &proxies, objects, revision)?;
-        let keys = objects.iter().map(index_key).collect::<Result<Vec<_>, _>>()?;
+        let ingress_versions = index().ingress.versions();
+        let inputs = rollout::RolloutInputs {
+            index: &self.index,
+            config,
+            ingress: ingress.as_deref(),
+            ingress_versions,
+            foreign: &self.foreign,
+            proxies: &proxies,
+        };
+        let mut rollout = inputs.check(objects, revision)?;
+        let keys = objects.iter().map(rollout::index_key).collect::<Result<Vec<_>, _>>()?;
+        rollout::add_policy_conditions(&mut rollout.objects, &keys, &self.lists);
         let lacking = keys
             .iter()
             .zip(&rollout.objects)
@@ -183,16 +194,6 @@ fn encode(answer: &RouteAnswer) -> Result<Vec<u8>, String> {
     match encoded.len() {
         ..=MAX_ANSWER_BYTES => Ok(encoded),
         _ => Err("the response would be larger than 1 MiB: name fewer objects, or one port".to_owned()),
-    }
-}
-
-/// The key of a route, a TrafficPolicy or an EgressPolicy.
-fn index_key(document: &RoutingDocument) -> Result<IndexedObjectKey, String> {
-    match Namespace::parse(&document.namespace) {
-        Ok(namespace) if document.kind == IndexedEgressPolicy::KIND => {
-            Ok(IndexedObjectKey::EgressPolicy(PolicyKey { namespace, name: document.name.clone() }))
-        }
-        _ => object_key(document).map(IndexedObjectKey::Route),
     }
 }
 

@@ -88,6 +88,7 @@ fn a_gateway_follows_its_routes_and_certificates() {
         let mut gateway = LocalIngress::start(&east, lab.address(8, 101), "cart").await?;
         open_meter(gateway.socket(HTTP_PORT)).await?.wait_for_share("west/cart-v1", 100).await?;
         pipeline::check_previews(&federation, &lab.path().join("route.yaml")).await?;
+        pipeline::check_wait(&federation, &east, &lab.path().join("route.yaml")).await?;
         pipeline::check_foreign_routes_are_refused(&federation, &east, &lab.path().join("route.yaml"))
             .await?;
 

@@ -1,6 +1,7 @@
 //! Tests `wait`, `explain`, `what-if` and `history` with a route that travels.
 
 mod history;
+mod other_kinds;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -35,6 +36,7 @@ fn pipeline_previews_applies_awaits_and_explains_a_canary() {
         deploy(lab, &mut west, "cart-v2", 11).await?;
         check_wait(lab, &federation, &west, &east).await?;
         check_explain(lab, &federation).await?;
+        other_kinds::check_wait(lab, &federation, &west).await?;
         history::check_federation_wide_change(lab, &federation).await?;
         deploy(lab, &mut east, "cart", 12).await?;
         check_second_exporter(lab, &federation, &east).await?;

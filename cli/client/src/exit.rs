@@ -5,7 +5,7 @@ use std::process::ExitCode;
 /// The list of exit codes in `--help`.
 pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 usage error; 3 not found; 4 refused by the federation; 5 no server \
      reachable; 6 the servers are busy; 7 the federation has problems (`sealane status` with --wait \
-     or --fail-on), `sealane wait` timed out, or `sealane what-if` found refused connections or had incomplete data.";
+     or --fail-on), `sealane wait` timed out or cannot check an object, or `sealane what-if` found refused connections or had incomplete data.";
 
 /// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,8 @@ pub enum CommandFailure {
     /// The servers are overloaded.
     #[error("the servers are busy, so try again later: {0}")]
     Busy(String),
-    /// The federation has problems, and `--wait` or `--fail-on` was given; `sealane wait` timed out; or a previewed policy refuses.
+    /// The federation has problems, and `--wait` or `--fail-on` was given; `sealane wait` timed out or cannot check an
+    /// object; or a previewed policy refuses.
     #[error("{0}")]
     Unhealthy(String),
 }

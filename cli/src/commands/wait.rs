@@ -1,16 +1,24 @@
-//! `sealane wait`: waits until routes, policies or a revision are in force in every cluster and proxy.
+//! `sealane wait`: waits until objects or a revision are in force in every cluster and proxy.
+//!
+//! Invariant: the command succeeds only if every object is in force, or its output names the object as not checked.
+
+mod files;
+
+pub(crate) use files::WaitManifests;
 
 use super::token::parse_positive_duration;
-use super::what_if::read;
 use anyhow::Result;
-use sealane_api::routes::{ObjectAbsence, Rollout, RolloutCheck, RolloutRequest, RolloutState};
+use sealane_api::rollout_kinds::{RolloutSupport, checked_kinds};
+use sealane_api::routes::{
+    ObjectAbsence, PendingCause, Rollout, RolloutCheck, RolloutRequest, RolloutState, SkipReason,
+};
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat, or_dash, print_progress};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_core::text::one_line;
 use sealane_core::time::Revision;
-use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -25,11 +33,13 @@ const NEW_CRD_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const NEW_MANIFEST_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The most checks that one line of progress, or an error, names.
 const MAX_NAMED_CHECKS: usize = 5;
+const OLD_SERVERS: &str = "cannot check this kind: the servers are older than 0.5";
 
 /// The examples of `sealane wait`.
 pub const HELP: &str = "\
 Examples:
   sealane wait -f route.yaml                    after `kubectl apply -f route.yaml`: wait for exactly this content
+  sealane wait -f manifests/ --cluster west     all YAML and JSON files, with subfolders
   sealane wait httproute/shop/cart              wait for the version that the agent has now
   sealane wait trafficpolicy/shop/cart --generation 7 --cluster west
   sealane wait --revision 1.42 --timeout 30s    a revision from `sealane history` or `sealane status`
@@ -37,19 +47,19 @@ Examples:
 
 Exit codes: 0 the objects or the revision are in force; 3 an object, its CRD or its Gateway does not exist; 4 an object is \
 rejected, or a route gets no request; \
-7 the timeout expired.";
+7 the timeout expired, or an agent or the servers are too old to check an object.";
 
 /// Arguments of `sealane wait`.
 #[derive(Debug, Clone, clap::Args)]
 #[command(group = clap::ArgGroup::new("subjects").args(["objects", "file", "revision"]).required(true).multiple(true))]
 pub struct WaitArgs {
-    /// Routes or policies. KIND is httproute, grpcroute, tcproute, tlsroute, trafficpolicy or egresspolicy.
+    /// Routes, policies, exports, Gateways or foreign objects. KIND is the kind in lower case, such as httproute or
+    /// accesspolicy. Name a GatewayClass as gatewayclass/NAME.
     #[arg(value_name = "KIND/NAMESPACE/NAME")]
     pub objects: Vec<String>,
-    /// Wait for the routes, TrafficPolicies and EgressPolicies of this file, with exactly its content; `-` reads standard input.
-    /// For several files, pipe them in, separated by `---`.
+    /// Wait for the objects of this file or folder, with exactly its content; `-` reads standard input. Repeatable.
     #[arg(short, long, value_name = "FILE")]
-    pub file: Option<PathBuf>,
+    pub file: Vec<PathBuf>,
     /// Wait for at least this `metadata.generation` of the named objects.
     #[arg(long, value_name = "NUMBER", requires = "objects", conflicts_with = "file")]
     pub generation: Option<u64>,
@@ -65,50 +75,102 @@ pub struct WaitArgs {
     /// Also wait for objects that do not exist yet, such as those that a GitOps controller will apply.
     #[arg(long)]
     pub allow_missing: bool,
+    /// Succeed although an agent or the servers are too old to check an object.
+    #[arg(long)]
+    pub allow_unchecked: bool,
+    /// Succeed once the connected proxies have a policy, although it selects pods without a working proxy.
+    #[arg(long)]
+    pub allow_unenforced: bool,
     /// How long to wait.
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_positive_duration)]
     pub timeout: Duration,
 }
 
+impl WaitArgs {
+    /// Whether a check decides the result. The flags exclude some pending ones.
+    fn counts(&self, check: &RolloutCheck) -> bool {
+        match check.pending_cause {
+            None => true,
+            Some(PendingCause::CannotCheck) => !self.allow_unchecked,
+            Some(PendingCause::NotEnforced) => !self.allow_unenforced,
+        }
+    }
+
+    /// The counting checks that have the worst state.
+    fn worst<'a>(&self, checks: &'a [RolloutCheck]) -> (RolloutState, Vec<&'a RolloutCheck>) {
+        let counting = || checks.iter().filter(|check| self.counts(check));
+        let state = counting().map(|check| check.state).fold(RolloutState::InForce, Ord::max);
+        (state, counting().filter(|check| check.state == state).collect())
+    }
+
+    /// The result of the command; `None` while it must keep waiting.
+    fn outcome(
+        &self,
+        checks: &[RolloutCheck],
+        waited: Duration,
+        is_timed_out: bool,
+    ) -> Option<Result<(), CommandFailure>> {
+        let (state, worst) = self.worst(checks);
+        let with_cause =
+            |cause| Vec::from_iter(worst.iter().copied().filter(|check| check.pending_cause == Some(cause)));
+        let missing =
+            worst.iter().find_map(|check| missing_object(check, waited)).filter(|_| !self.allow_missing);
+        let unchecked = with_cause(PendingCause::CannotCheck);
+        Some(Err(match state {
+            RolloutState::InForce | RolloutState::Overridden => return Some(Ok(())),
+            RolloutState::Rejected => CommandFailure::Refused(name_checks(&worst)),
+            RolloutState::Pending if !unchecked.is_empty() => CommandFailure::Unhealthy(format!(
+                "{}. Upgrade, or wait for the other objects with --allow-unchecked",
+                name_checks(&unchecked)
+            )),
+            RolloutState::Pending if is_timed_out => {
+                let is_applied = with_cause(PendingCause::NotEnforced).len() == worst.len();
+                let advice = if is_applied { ". To accept that, add --allow-unenforced" } else { "" };
+                CommandFailure::Unhealthy(format!("timed out waiting for {}{advice}", name_checks(&worst)))
+            }
+            RolloutState::Pending => missing?,
+        }))
+    }
+}
+
 /// Polls the servers until everything is in force.
 ///
 /// # Errors
-/// Fails, after printing, if an object is missing or rejected, or the timeout expires. Also fails if the request is
-/// invalid.
+/// Fails, after printing, if an object is missing, is rejected or cannot be checked, or the timeout expires. Also fails if the
+/// request is invalid.
 pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -> Result<()> {
-    let manifests = args.file.as_deref().map(read).transpose()?;
+    let manifests = (!args.file.is_empty()).then(|| WaitManifests::read(&args.file)).transpose()?;
+    let mut since_05 = Vec::from_iter(args.objects.iter().filter(|name| is_since_05(name)).cloned());
+    since_05.extend(manifests.iter().flat_map(|manifests| manifests.since_05.iter().cloned()));
     let request = RolloutRequest {
         objects: args.objects.clone(),
         generation: args.generation,
-        manifests: manifests.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
+        manifests: manifests.map(|manifests| manifests.text),
         revision: args.revision.map(|revision| revision.to_string()),
         cluster: args.cluster.as_ref().map(ToString::to_string),
         ignore_clusters: args.ignore_cluster.iter().map(ToString::to_string).collect(),
     };
-    if request.manifests.as_deref().is_some_and(has_access_policy) {
-        print_progress(
-            "warning: not waiting for the file's AccessPolicies: `sealane policies` shows their status",
-        );
-    }
     let (begin, [mut pause, longest_pause], mut shown) = (Instant::now(), POLL_INTERVAL, String::new());
-    let rollout = loop {
+    loop {
         let waited = begin.elapsed();
         let result = client.rollout(&request).await;
         let left = args.timeout.saturating_sub(begin.elapsed());
         let progress = match result {
-            Ok(rollout) if rollout.state != RolloutState::Pending || left.is_zero() => break rollout,
-            Ok(rollout) => {
-                let missing = rollout.checks.iter().find_map(|check| missing_object(check, waited));
-                if let Some(failure) = missing.filter(|_| !args.allow_missing) {
-                    output::print(format, &rollout, text)?;
-                    return Err(failure.into());
+            Ok(mut rollout) => {
+                if rollout.skipped.is_none() && !since_05.is_empty() {
+                    rollout.checks.extend(unchecked_by_old_servers(&since_05));
+                    rollout.state = rollout.state.max(RolloutState::Pending);
                 }
-                name_checks(&rollout)
+                if let Some(outcome) = args.outcome(&rollout.checks, waited, left.is_zero()) {
+                    output::print(format, &rollout, text)?;
+                    return Ok(outcome?);
+                }
+                name_checks(&args.worst(&rollout.checks).1)
             }
             Err(error) if !left.is_zero() && super::status::is_transient(&error) => {
                 format!("the servers: {error}")
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(explain_refusal(client, error, &since_05).await),
         };
         if progress != shown && begin.elapsed() >= PROGRESS_DELAY {
             print_progress(&format!("waiting for {progress}"));
@@ -116,22 +178,37 @@ pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -
         }
         sleep(pause.min(left)).await;
         pause = longest_pause.min(pause * 2);
-    };
-    output::print(format, &rollout, text)?;
-    match rollout.state {
-        RolloutState::InForce | RolloutState::Overridden => Ok(()),
-        RolloutState::Rejected => Err(CommandFailure::Refused(name_checks(&rollout)).into()),
-        RolloutState::Pending => {
-            Err(CommandFailure::Unhealthy(format!("timed out waiting for {}", name_checks(&rollout))).into())
-        }
     }
 }
 
-/// Whether a file has an AccessPolicy, which the servers skip. They also report invalid YAML.
-fn has_access_policy(manifests: &str) -> bool {
-    let documents: Vec<Value> = serde_saphyr::from_multiple(manifests).unwrap_or_default();
-    let items = documents.iter().filter_map(|document| document["items"].as_array()).flatten();
-    documents.iter().chain(items).any(|object| object["kind"] == "AccessPolicy")
+/// Whether `KIND/NAMESPACE/NAME` has a kind that servers before 0.5 cannot check.
+fn is_since_05(name: &str) -> bool {
+    let written = name.split('/').next().unwrap_or_default();
+    let kind = checked_kinds().find(|kind| kind.name().eq_ignore_ascii_case(written));
+    kind.and_then(RolloutSupport::of) == Some(RolloutSupport::Since05)
+}
+
+fn unchecked_by_old_servers(subjects: &[String]) -> Vec<RolloutCheck> {
+    let check = |subject: &String| RolloutCheck {
+        pending_cause: Some(PendingCause::CannotCheck),
+        ..RolloutCheck::pending(subject.clone(), OLD_SERVERS.to_owned())
+    };
+    subjects.iter().map(check).collect()
+}
+
+/// Servers before 0.5 refuse a request that has only later kinds. Their response to a valid request shows their version.
+async fn explain_refusal(client: &StatusClient, error: anyhow::Error, since_05: &[String]) -> anyhow::Error {
+    let probe =
+        RolloutRequest { revision: Some(Revision::default().to_string()), ..RolloutRequest::default() };
+    if !since_05.is_empty()
+        && matches!(error.downcast_ref(), Some(CommandFailure::Refused(_)))
+        && client.rollout(&probe).await.is_ok_and(|rollout| rollout.skipped.is_none())
+    {
+        let checks = unchecked_by_old_servers(since_05);
+        return CommandFailure::Unhealthy(format!("{}; {error}", name_checks(&Vec::from_iter(&checks))))
+            .into();
+    }
+    error
 }
 
 /// The failure for an object that does not exist, unless it may have been applied just before the wait began.
@@ -156,16 +233,19 @@ fn missing_object(check: &RolloutCheck, waited: Duration) -> Option<CommandFailu
     (waited >= grace_period).then(|| CommandFailure::NotFound(one_line(message)))
 }
 
-/// Names the checks that have the rollout's own state, which is the worst.
-fn name_checks(rollout: &Rollout) -> String {
-    let worst: Vec<&RolloutCheck> =
-        rollout.checks.iter().filter(|check| check.state == rollout.state).collect();
+fn name_checks(checks: &[&RolloutCheck]) -> String {
     let name = |check: &&RolloutCheck| {
         let cluster = check.cluster.as_ref().map(|cluster| format!(" in {cluster}")).unwrap_or_default();
         format!("{}{cluster} ({})", check.subject, reason(check))
     };
-    let mut names: Vec<String> = worst.iter().take(MAX_NAMED_CHECKS).map(name).collect();
-    names.extend((worst.len() > names.len()).then(|| format!("and {} more", worst.len() - names.len())));
+    name_list(checks.iter().map(name).collect(), MAX_NAMED_CHECKS)
+}
+
+fn name_list(mut names: Vec<String>, limit: usize) -> String {
+    if names.len() > limit {
+        let more = names.drain(limit..).count();
+        names.push(format!("and {more} more"));
+    }
     one_line(names.join(", "))
 }
 
@@ -188,19 +268,52 @@ fn text(rollout: &Rollout) -> String {
         let state = super::enum_label(&check.state);
         [check.subject.clone(), or_dash(check.cluster.as_ref()), state, proxies, reason(check)]
     };
-    output::table(["what", "cluster", "state", "proxies", "why"], rollout.checks.iter().map(row))
+    let mut lines =
+        vec![output::table(["what", "cluster", "state", "proxies", "why"], rollout.checks.iter().map(row))];
+    for check in &rollout.checks {
+        let cluster = or_dash(check.cluster.as_ref());
+        let warning = |text| one_line(format!("warning: {} in {cluster}: {text}", check.subject));
+        lines.extend(check.warnings.iter().map(warning));
+    }
+    let mut skipped = BTreeMap::<SkipReason, Vec<String>>::new();
+    for it in rollout.skipped.iter().flatten() {
+        skipped.entry(it.reason).or_default().push(it.subject.clone());
+    }
+    for (reason, subjects) in skipped {
+        // A chart has many objects of other kinds.
+        let limit = if reason == SkipReason::OtherKind { MAX_NAMED_CHECKS } else { usize::MAX };
+        lines.push(format!("not checked: {} ({reason})", name_list(subjects, limit)));
+    }
+    lines.join("\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_api::routes::LaggingProxies;
+    use crate::args::{Args, Command};
+    use clap::Parser;
 
     #[test]
-    fn access_policies_are_found_in_mixed_files_and_lists() {
-        assert!(has_access_policy("kind: EgressPolicy\n---\nkind: AccessPolicy\n"));
-        assert!(has_access_policy("{kind: List, items: [{kind: AccessPolicy}]}"));
-        assert!(!has_access_policy("# no AccessPolicy is suggested\nkind: EgressPolicy\n"));
+    fn what_is_unchecked_or_unenforced_succeeds_only_with_its_flag() {
+        let outcome = |flag: &str, cause, is_timed_out| {
+            let line = format!("sealane wait accesspolicy/shop/a {flag}");
+            let Command::Wait(args) = Args::parse_from(line.split_whitespace()).command else {
+                panic!("{line}")
+            };
+            let check =
+                RolloutCheck { pending_cause: Some(cause), ..RolloutCheck::pending("a".into(), "b".into()) };
+            args.outcome(&[check], Duration::ZERO, is_timed_out).map(|result| result.is_ok())
+        };
+        for (flag, unchecked, unenforced, timed_out) in [
+            ("", Some(false), None, Some(false)),
+            ("--allow-unchecked", Some(true), None, Some(false)),
+            ("--allow-unenforced", Some(false), Some(true), Some(true)),
+        ] {
+            assert_eq!(outcome(flag, PendingCause::CannotCheck, false), unchecked, "{flag}");
+            assert_eq!(outcome(flag, PendingCause::NotEnforced, false), unenforced, "{flag}");
+            assert_eq!(outcome(flag, PendingCause::NotEnforced, true), timed_out, "{flag}");
+        }
+        assert_eq!(["accesspolicy/shop/a", "egresspolicy/shop/a"].map(is_since_05), [true, false]);
     }
 
     #[test]
@@ -210,13 +323,9 @@ mod tests {
             (ObjectAbsence::GatewayNotFound, "the Gateway of HTTPRoute shop/a does not exist in east"),
         ] {
             let check = RolloutCheck {
-                subject: "HTTPRoute shop/a".to_owned(),
                 cluster: Some("east".to_owned()),
-                state: RolloutState::Pending,
-                reason: None,
-                proxies: 0,
-                lagging: LaggingProxies::default(),
                 absence: Some(absence),
+                ..RolloutCheck::pending("HTTPRoute shop/a".to_owned(), String::new())
             };
             assert!(missing_object(&check, Duration::ZERO).is_none());
             let message = missing_object(&check, NEW_MANIFEST_GRACE_PERIOD).unwrap().to_string();

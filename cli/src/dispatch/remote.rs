@@ -3,13 +3,14 @@
 use crate::args::{ClusterCommand, Command};
 use crate::backup::{BackupLocation, VerifyingWriter, refuse_terminal};
 use crate::commands::token::TokenCommand;
+use crate::commands::wait::WaitManifests;
 use crate::k8s::hub::{HubCluster, KUBECTL_EXEC_ARGS, SEALANE_COMMAND_ARGS};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_client::output::DiscardingStdout;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -52,10 +53,8 @@ impl HubCluster {
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }
-        let file = input_file(command);
-        let open = |path: &Path| File::open(path).with_context(|| format!("cannot open {}", path.display()));
-        let input = file.filter(|path| path.as_os_str() != "-").map(open).transpose()?;
-        let exec_args = (KUBECTL_EXEC_ARGS.into_iter().chain(file.map(|_| "--stdin")))
+        let input = open_input(command)?;
+        let exec_args = (KUBECTL_EXEC_ARGS.into_iter().chain(has_input(command).then_some("--stdin")))
             .chain(SEALANE_COMMAND_ARGS)
             .map(OsString::from)
             .chain(pod_arguments(command, arguments));
@@ -79,12 +78,31 @@ impl HubCluster {
     }
 }
 
-/// The local file that the pod reads from standard input.
-fn input_file(command: &Command) -> Option<&Path> {
+/// Whether the pod reads local files from standard input.
+fn has_input(command: &Command) -> bool {
     match command {
-        Command::Wait(args) => args.file.as_deref(),
-        Command::WhatIf(args) => args.file.as_deref(),
-        _ => None,
+        Command::Wait(args) => !args.file.is_empty(),
+        Command::WhatIf(args) => args.file.is_some(),
+        _ => false,
+    }
+}
+
+/// The pod's standard input; `None` passes on that of this process.
+fn open_input(command: &Command) -> Result<Option<File>> {
+    match command {
+        Command::Wait(args) if has_input(command) => {
+            let manifests = WaitManifests::read(&args.file)?;
+            let write = |mut file: File| {
+                file.write_all(manifests.text.as_bytes()).and_then(|()| file.rewind()).map(|()| file)
+            };
+            tempfile::tempfile().and_then(write).map(Some).context("cannot write a temporary file")
+        }
+        Command::WhatIf(args) => {
+            let open =
+                |path: &Path| File::open(path).with_context(|| format!("cannot open {}", path.display()));
+            args.file.as_deref().filter(|path| path.as_os_str() != "-").map(open).transpose()
+        }
+        _ => Ok(None),
     }
 }
 
@@ -102,7 +120,7 @@ fn pod_arguments(command: &Command, arguments: impl Iterator<Item = OsString>) -
     let mut args = without_option(arguments.skip(1).collect(), FEDERATION_CONTEXT_FLAG);
     // The pod has the servers' mode, and may run a version without this flag.
     args = without_option(args, "--post-quantum");
-    if input_file(command).is_some() {
+    if has_input(command) {
         args = ["--file", "-f"].into_iter().fold(args, without_option);
         args.push("--file=-".into());
     }
@@ -154,7 +172,9 @@ mod tests {
 
     #[test]
     fn pod_reads_the_file_of_wait_from_standard_input() {
-        for file in ["-f a.yaml", "-fa.yaml", "-f=a.yaml", "--file a.yaml", "--file=a.yaml", "-f -"] {
+        for file in
+            ["-f a.yaml", "-fa.yaml", "-f=a.yaml", "--file a.yaml", "--file=a.yaml", "-f -", "-f a -f b"]
+        {
             let line = format!("sealane wait {file} --timeout 9s --federation-context hub");
             assert_eq!(pod_args(&line), "wait --timeout 9s --file=-");
         }

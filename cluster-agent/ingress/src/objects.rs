@@ -10,6 +10,7 @@ use data_encoding::BASE64;
 use sealane_core::name::ServiceKey;
 use sealane_route::object::{Target, TargetKind, read, without_nulls};
 use sealane_route::validation::SpecError;
+use sealane_trust::pem;
 use sealane_trust::web_certificate::{WebCertificateError, normalize_roots};
 use serde_json::Value;
 use std::sync::Arc;
@@ -60,6 +61,17 @@ pub(crate) enum Content {
 pub(crate) struct PolicyTarget {
     pub(crate) backend: Target,
     pub(crate) port_name: Option<String>,
+}
+
+impl Content {
+    fn with_defaults(mut self) -> Self {
+        match &mut self {
+            Content::Gateway { spec: Ok(spec), .. } => spec.fill_defaults(),
+            Content::ListenerSet { spec: Ok(spec), .. } => spec.fill_defaults(),
+            _ => {}
+        }
+        self
+    }
 }
 
 fn text(value: &Value) -> String {
@@ -152,6 +164,20 @@ impl IngressObject {
             && self.generation == other.generation
             && self.created == other.created
             && self.content == other.content
+    }
+
+    /// Whether applying `written` would leave the content as it is. Of a Secret, only the certificate is compared.
+    #[must_use]
+    pub fn has_content_of(&self, written: &Value) -> bool {
+        if let Content::Secret(stored) = &self.content {
+            let Ok(Certificate::Valid(certified)) = stored.as_deref() else { return false };
+            let chain =
+                secret_entry(written, CERTIFICATE_KEY).ok().and_then(|text| pem::certificates(&text).ok());
+            return chain.is_some_and(|chain| {
+                chain.iter().map(|der| der.to_vec()).eq(certified.chain.iter().cloned())
+            });
+        }
+        self.content.clone().with_defaults() == Self::parse(self.kind, written).content.with_defaults()
     }
 
     /// The Gateway that a ListenerSet names.

@@ -2,6 +2,8 @@
 //!
 //! An unknown field is an error: a misspelt `hostname` or `validation` would otherwise open a listener to more clients.
 
+mod defaults;
+
 use crate::label_selector::LabelSelector;
 use sealane_ingress::hostname::HostPattern;
 use sealane_route::object::read;

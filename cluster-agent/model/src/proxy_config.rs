@@ -273,6 +273,12 @@ impl ProxyConfigChanges {
 }
 
 impl SharedProxyConfig {
+    /// The foreign meshes and services that this was built from.
+    #[must_use]
+    pub fn foreign(&self) -> &ForeignConfig {
+        &self.foreign
+    }
+
     /// Whether a cluster has gateways, which accept calls on behalf of endpoints without an inbound proxy.
     #[must_use]
     pub fn has_gateways(&self, cluster: &ClusterName) -> bool {

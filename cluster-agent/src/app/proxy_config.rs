@@ -40,6 +40,7 @@ pub(super) struct ProxyConfig {
 pub(super) struct ProxyConfigHandle {
     /// The configuration that all proxies share; `None` until all its inputs are known.
     pub(super) common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    pub(super) foreign: watch::Receiver<Option<Arc<ForeignConfig>>>,
     pub(super) foreign_statuses: watch::Receiver<ForeignStatuses>,
     /// The status of routes and TrafficPolicies; `None` until `common` is known.
     pub(super) route_statuses: watch::Receiver<Option<RouteStatuses>>,
@@ -55,6 +56,7 @@ impl ProxyConfig {
         let config = ProxyConfig::default();
         let handle = ProxyConfigHandle {
             common: config.common.subscribe(),
+            foreign: config.foreign.subscribe(),
             foreign_statuses: config.foreign_statuses.subscribe(),
             route_statuses: config.route_statuses.subscribe(),
             ingress: config.ingress.subscribe(),

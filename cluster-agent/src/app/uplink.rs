@@ -7,7 +7,7 @@ use super::platform::AgentPlatform;
 use crate::config_findings::watch_policies;
 use crate::connection_stats::SummarySources;
 use crate::ingress_findings::watch_gateways;
-use crate::route_queries::{ListSources, RouteQuerySources};
+use crate::route_queries::{ForeignSources, ListSources, RouteQuerySources};
 use crate::uplink::diagnostics::QueryHandler;
 use crate::uplink::{
     self, AccessLines, AccessReporter, CatalogStreamPublisher, CatalogStreamState, ExportLoop,
@@ -207,6 +207,10 @@ fn query_handler(agent: &Agent, handles: &Handles, platform: &AgentPlatform) -> 
                 sharing: agent.args.telemetry.config_sharing(),
             },
             cluster: agent.own.cluster.clone(),
+            foreign: ForeignSources {
+                statuses: config.foreign_statuses.clone(),
+                config: config.foreign.clone(),
+            },
             common: config.common.clone(),
             index: handles.source.index.clone(),
             source: platform.object_source(),

@@ -1,80 +1,175 @@
-//! Reports which version of an object this agent replica has, and which of its proxies have another.
+//! Reports which version of an object this agent replica has, and which of its proxies have another. Each group of kinds has a module.
 
-mod egress;
+mod export;
+mod foreign;
+mod gateway;
+mod grant;
+mod policy;
+mod route;
 
-use super::{index_key, object_key, parse, why_not_applied, why_unresolved};
-use crate::ingress_findings::parent_key;
+pub use foreign::ForeignSources;
+pub(super) use policy::add_policy_conditions;
+pub(super) use route::{obstacle, worst_condition};
+
+use super::object_key;
 use crate::proxy_api::applied_routes::ProxyRoutes;
 use crate::proxy_api::registry::ProxyWithRoutes;
-use sealane_agent_ingress::inputs::IngressKind;
-use sealane_agent_ingress::output::RouteStatus;
-use sealane_agent_model::index::{ClusterIndex, IndexedObjectKey};
+use sealane_agent_ingress::inputs::{IngressKind, ObjectName};
+use sealane_agent_model::index::{ClusterIndex, GrantKey, IndexedObjectKey, IngressVersions, PolicyKey};
 use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
-use sealane_agent_model::routing::{
-    PROTOCOL_CONDITION, ReceivedEffect, ReceivedStatus, RouteTables, traffic_policy_v2_fields,
-};
-use sealane_api::agent_routes::{
-    GatewayController, ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout, RoutingDocument,
-};
+use sealane_api::agent_routes::{Obstacle, OwnObject, ReplicaRollout, RoutingDocument};
 use sealane_api::routes::{LaggingProxies, RolloutState};
-use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
-use sealane_core::name::{ClusterName, PodKey};
-use sealane_core::time::{Millis, Revision};
-use sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2;
-use sealane_route::compile::{ParentStatus, RouteCondition};
-use sealane_route::object::{GatewayParentRef, ObjectKey, ParentRef, RoutingObject, TargetKind};
+use sealane_core::kind::Kind;
+use sealane_core::name::{Namespace, PodKey, ServiceKey};
+use sealane_core::time::Revision;
 use sealane_trust::sha256;
-use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use serde_json::{Value, json};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-/// The reasons of conditions that another object can clear, which may arrive a moment later. They do not end a wait.
-const TRANSIENT_REASONS: [&str; 7] = [
-    "NoMatchingParent",
-    "BackendNotFound",
-    "RefNotPermitted",
-    "Pending",
-    "NotExported",
-    "BackendNotExported",
-    "BackendNotImported",
-];
+const UNACKNOWLEDGED: &str = "it has not acknowledged the configuration";
 
-/// All that one version of the tables says about an object.
-#[derive(PartialEq)]
-struct ObjectVersion {
-    own: Option<Arc<RoutingObject>>,
-    statuses: Vec<ParentStatus>,
-    received: Vec<ReceivedStatus>,
+/// All that the checks read.
+pub(super) struct RolloutInputs<'a> {
+    pub(super) index: &'a RwLock<ClusterIndex>,
+    pub(super) config: &'a SharedProxyConfig,
+    pub(super) ingress: Option<&'a IngressState>,
+    /// The index's versions. They are read after `config` and `ingress`, so they include all that those have.
+    pub(super) ingress_versions: IngressVersions,
+    pub(super) foreign: &'a ForeignSources,
+    pub(super) proxies: &'a [ProxyWithRoutes],
 }
 
-impl ObjectVersion {
-    fn of(tables: &RouteTables, key: &ObjectKey) -> Self {
-        let own = tables.objects().get(key).cloned();
-        ObjectVersion { own, statuses: tables.statuses(key), received: tables.received(key) }
+impl RolloutInputs<'_> {
+    pub(super) fn check(
+        &self,
+        documents: &[RoutingDocument],
+        revision: Option<&str>,
+    ) -> Result<ReplicaRollout, String> {
+        let wanted = revision.map(str::parse::<Revision>).transpose().map_err(|error| error.to_string())?;
+        let behind_revision = wanted.map(|wanted| {
+            lagging(self.proxies, |proxy| {
+                let applied: Revision = proxy.status.applied_revision.parse().unwrap_or_default();
+                (applied < wanted).then(|| format!("it has applied revision {applied}"))
+            })
+        });
+        let check_document = |document: &RoutingDocument| {
+            Ok::<_, String>(match index_key(document)? {
+                IndexedObjectKey::Route(_) => {
+                    route::check(self.config, self.ingress, self.proxies, document)?
+                }
+                IndexedObjectKey::Policy(key) => policy::check_access(self, &key, document),
+                IndexedObjectKey::EgressPolicy(key) => policy::check_egress(self, &key, document),
+                IndexedObjectKey::Export(key) => export::check(self, &key, document),
+                IndexedObjectKey::Grant(key) => grant::check(self, &key, document),
+                IndexedObjectKey::Ingress(kind, name) => gateway::check(self, kind, &name, document),
+                IndexedObjectKey::ForeignMesh(key) => foreign::check_mesh(self, &key, document),
+                IndexedObjectKey::ForeignService(key) => foreign::check_service(self, &key, document),
+                IndexedObjectKey::Service(_)
+                | IndexedObjectKey::Slice(_)
+                | IndexedObjectKey::Endpoints(_)
+                | IndexedObjectKey::Pod(_)
+                | IndexedObjectKey::Namespace(_)
+                | IndexedObjectKey::Node(_) => return Err(unsupported(document)),
+            })
+        };
+        Ok(ReplicaRollout {
+            revision: self.config.revision.to_string(),
+            proxies: u32::try_from(self.proxies.len()).unwrap_or(u32::MAX),
+            behind_revision: behind_revision.unwrap_or_default(),
+            objects: documents.iter().map(check_document).collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn index(&self) -> RwLockReadGuard<'_, ClusterIndex> {
+        self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The proxies that have acknowledged no configuration, or one that is not `is_current`.
+    fn lagging_unless(
+        &self,
+        is_current: impl Fn(&SharedProxyConfig, &ProxyRoutes) -> bool,
+    ) -> LaggingProxies {
+        lagging(self.proxies, |proxy| {
+            let has_it =
+                proxy.routes.applied.as_deref().is_some_and(|applied| is_current(applied, &proxy.routes));
+            (!has_it).then(|| UNACKNOWLEDGED.to_owned())
+        })
+    }
+
+    /// False for an ingress that has not acknowledged a translation of the current index.
+    fn has_current_translation(&self, proxy: &ProxyRoutes) -> bool {
+        let is_current = |state: &IngressState| state.includes(self.ingress_versions);
+        proxy.gateway.is_none() || proxy.applied_ingress.as_deref().is_some_and(is_current)
     }
 }
 
-/// All that one translation says about a route of Sealane's Gateways.
-#[derive(PartialEq)]
-struct GatewayRouteVersion<'a> {
-    object: &'a Arc<RoutingObject>,
-    status: &'a RouteStatus,
-}
-
-impl<'a> GatewayRouteVersion<'a> {
-    fn of(state: Option<&'a IngressState>, key: &ObjectKey) -> Option<Self> {
-        Some(Self { object: &state?.routes.get(key)?.object, status: state?.translation.routes.get(key)? })
-    }
-
-    fn obstacle(&self, latest: &Arc<RoutingObject>) -> Option<Obstacle> {
-        if self.object != latest {
-            return Some(Obstacle {
-                state: RolloutState::Pending,
-                reason: "its Gateways have an older version".to_owned(),
-            });
+/// The key of a document's object.
+pub(super) fn index_key(document: &RoutingDocument) -> Result<IndexedObjectKey, String> {
+    let name = || document.name.clone();
+    let namespace = || Namespace::parse(&document.namespace).map_err(|error| error.to_string());
+    let service = || {
+        ServiceKey::parse(&format!("{}/{}", document.namespace, document.name))
+            .map_err(|error| format!("{document}: {error}"))
+    };
+    let ingress = |kind| {
+        IndexedObjectKey::Ingress(kind, ObjectName { namespace: document.namespace.clone(), name: name() })
+    };
+    Ok(match Kind::parse(&document.kind).ok_or_else(|| unsupported(document))? {
+        Kind::GrpcRoute | Kind::HttpRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::TrafficPolicy => {
+            IndexedObjectKey::Route(object_key(document)?)
         }
-        worst_condition(self.status.parents.iter().flat_map(|parent| &parent.conditions))
+        Kind::AccessPolicy => IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name: name() }),
+        Kind::EgressPolicy => {
+            IndexedObjectKey::EgressPolicy(PolicyKey { namespace: namespace()?, name: name() })
+        }
+        Kind::ReferenceGrant => IndexedObjectKey::Grant(GrantKey { namespace: namespace()?, name: name() }),
+        Kind::ServiceExport => IndexedObjectKey::Export(service()?),
+        Kind::ForeignMesh => IndexedObjectKey::ForeignMesh(service()?),
+        Kind::ForeignService => IndexedObjectKey::ForeignService(service()?),
+        Kind::GatewayClass => ingress(IngressKind::GatewayClass),
+        Kind::Gateway => ingress(IngressKind::Gateway),
+        Kind::ListenerSet => ingress(IngressKind::ListenerSet),
+        Kind::BackendTlsPolicy => ingress(IngressKind::BackendTlsPolicy),
+        Kind::Secret => ingress(IngressKind::Secret),
+        Kind::ConfigMap => ingress(IngressKind::ConfigMap),
+        // The test below compares this with the kinds that servers ask about.
+        _ => return Err(unsupported(document)),
+    })
+}
+
+fn unsupported(document: &RoutingDocument) -> String {
+    format!("the agent cannot check a {}: upgrade it", document.kind)
+}
+
+/// A document as a Kubernetes object with this `spec`.
+fn manifest(document: &RoutingDocument, spec: &Value) -> Value {
+    let RoutingDocument { namespace, name, annotations, .. } = document;
+    json!({"metadata": {"namespace": namespace, "name": name, "annotations": annotations}, "spec": spec})
+}
+
+/// The report about an object that stays in its cluster. Replicas that have the same generation have the same version.
+fn local_object(generation: u64, has_content: bool, obstacle: Option<Obstacle>) -> OwnObject {
+    OwnObject {
+        generation,
+        digest: sha256(&generation.to_be_bytes()),
+        has_content,
+        obstacle,
+        ..OwnObject::default()
     }
+}
+
+/// The generation of an object; 0 for a manifest.
+fn generation(stored: Option<i64>) -> u64 {
+    stored.map_or(0, i64::unsigned_abs)
+}
+
+fn pending(reason: impl ToString) -> Obstacle {
+    Obstacle { state: RolloutState::Pending, reason: reason.to_string() }
+}
+
+fn rejected(reason: impl ToString) -> Obstacle {
+    Obstacle { state: RolloutState::Rejected, reason: reason.to_string() }
 }
 
 /// Whether a proxy awaits its first configuration in a pod that is not ready. Such a pod starts with the current routes, so
@@ -92,36 +187,6 @@ fn pod_key(text: &str) -> Option<PodKey> {
     Some(PodKey { namespace: namespace.parse().ok()?, name: name.into() })
 }
 
-pub(super) fn check(
-    index: &RwLock<ClusterIndex>,
-    config: &SharedProxyConfig,
-    ingress: Option<&IngressState>,
-    proxies: &[ProxyWithRoutes],
-    documents: &[RoutingDocument],
-    revision: Option<&str>,
-) -> Result<ReplicaRollout, String> {
-    let wanted = revision.map(str::parse::<Revision>).transpose().map_err(|error| error.to_string())?;
-    let behind_revision = wanted.map(|wanted| {
-        lagging(proxies, |proxy| {
-            let applied: Revision = proxy.status.applied_revision.parse().unwrap_or_default();
-            (applied < wanted).then(|| format!("it has applied revision {applied}"))
-        })
-    });
-    let check_document = |document: &RoutingDocument| match index_key(document)? {
-        IndexedObjectKey::EgressPolicy(key) => {
-            let index = index.read().unwrap_or_else(PoisonError::into_inner);
-            Ok(egress::check(&index, proxies, &key, document.spec.as_ref()))
-        }
-        _ => check_object(config, ingress, proxies, document),
-    };
-    Ok(ReplicaRollout {
-        revision: config.revision.to_string(),
-        proxies: u32::try_from(proxies.len()).unwrap_or(u32::MAX),
-        behind_revision: behind_revision.unwrap_or_default(),
-        objects: documents.iter().map(check_document).collect::<Result<_, _>>()?,
-    })
-}
-
 fn lagging(
     proxies: &[ProxyWithRoutes],
     mut reason: impl FnMut(&ProxyWithRoutes) -> Option<String>,
@@ -137,162 +202,23 @@ fn lagging(
     lagging
 }
 
-fn check_object(
-    config: &SharedProxyConfig,
-    ingress: Option<&IngressState>,
-    proxies: &[ProxyWithRoutes],
-    document: &RoutingDocument,
-) -> Result<ObjectRollout, String> {
-    let key = object_key(document)?;
-    let current = ObjectVersion::of(&config.routes, &key);
-    let at_gateways = GatewayRouteVersion::of(ingress, &key);
-    let applied = current.received.iter().filter(|status| status.effect == ReceivedEffect::Applied);
-    let received_objects = applied.filter_map(|status| config.routes.received_object(&status.service, &key));
-    let v2_field =
-        current.own.as_deref().into_iter().chain(received_objects).flat_map(traffic_policy_v2_fields).next();
-    // Most proxies share one version of the tables, so compare each version once.
-    let mut is_current: BTreeMap<*const RouteTables, bool> = BTreeMap::new();
-    let lagging = lagging(proxies, |proxy| {
-        if proxy.routes.is_unsupported {
-            return Some("its version does not support routes: upgrade it".to_owned());
-        }
-        if let Some(field) = v2_field.filter(|_| proxy.status.lacks(FEATURE_TRAFFIC_POLICY_V2)) {
-            return Some(format!("its version does not support {field}: upgrade it"));
-        }
-        let has_it = proxy.routes.applied.as_ref().map(|config| &config.routes).is_some_and(|tables| {
-            *is_current
-                .entry(Arc::as_ptr(tables))
-                .or_insert_with(|| ObjectVersion::of(tables, &key) == current)
-        });
-        let applied = proxy.routes.applied_ingress.as_deref();
-        let is_behind =
-            proxy.routes.gateway.is_some() && GatewayRouteVersion::of(applied, &key) != at_gateways;
-        (!has_it || is_behind).then(|| "it has not acknowledged the configuration".to_owned())
-    });
-    let own = current.own.as_ref().or(at_gateways.as_ref().map(|version| version.object));
-    let wanted = document.spec.as_ref().filter(|_| own.is_some() || ingress.is_some());
-    let wanted = wanted.map(|_| parse(document, config, Millis(0))).transpose()?;
-    let parents = wanted.iter().flat_map(|wanted| &wanted.gateway_parents);
-    let gateway =
-        parents.filter_map(|parent| Some(gateway_controller(ingress?, parent))).max().unwrap_or_default();
-    let findings = config.routes.findings(&key);
-    let own = own.map(|object| {
-        let imports = object.parents.iter().map(|parent| &parent.target).filter(|parent| {
-            object.is_federated()
-                && parent.kind == TargetKind::Import
-                && parent.service.namespace == key.namespace
-        });
-        OwnObject {
-            generation: object.meta.generation,
-            digest: sha256(object.spec.as_bytes()),
-            has_content: wanted.is_none_or(|wanted| has_same_content(object, &wanted)),
-            obstacle: obstacle(object, &current.statuses)
-                .or_else(|| shadowed(&findings, None))
-                .or_else(|| at_gateways.as_ref()?.obstacle(object)),
-            travels_with: imports.map(|parent| parent.service.to_string()).collect(),
-        }
-    });
-    Ok(ObjectRollout {
-        own,
-        gateway,
-        absence: None,
-        received: current.received.iter().map(|status| received(status, &findings)).collect(),
-        lagging,
-    })
-}
-
-fn gateway_controller(state: &IngressState, parent: &GatewayParentRef) -> GatewayController {
-    let key = parent_key(parent);
-    let gateway = state.objects.get(key.0, &key.1).and_then(|object| {
-        state.objects.get(IngressKind::Gateway, object.parent_gateway().unwrap_or(&object.name))
-    });
-    match gateway {
-        _ if state.translation.statuses.contains_key(&key) => GatewayController::Sealane,
-        Some(gateway) if state.objects.own_gateways().any(|own| *own == gateway.name) => {
-            GatewayController::Sealane
-        }
-        Some(_) => GatewayController::Other,
-        None => GatewayController::Missing,
-    }
-}
-
-/// Compares the parsed objects, because an API server adds defaults to the `spec`.
-fn has_same_content(one: &RoutingObject, other: &RoutingObject) -> bool {
-    let parent = |parent: &ParentRef| (parent.target.clone(), parent.port, parent.section_name.clone());
-    let gateway =
-        |parent: &GatewayParentRef| GatewayParentRef { written: serde_json::Value::Null, ..parent.clone() };
-    one.content == other.content
-        && one.hostnames == other.hostnames
-        && one.gateway_parents.iter().map(gateway).eq(other.gateway_parents.iter().map(gateway))
-        && one.errors().eq(other.errors())
-        && one.is_federated() == other.is_federated()
-        && one.parents.iter().map(parent).eq(other.parents.iter().map(parent))
-}
-
-/// The worst fault of one of the cluster's own objects.
-pub(super) fn obstacle(object: &RoutingObject, statuses: &[ParentStatus]) -> Option<Obstacle> {
-    if let Some(error) = object.errors().next() {
-        return Some(Obstacle { state: RolloutState::Rejected, reason: error.to_string() });
-    }
-    worst_condition(statuses.iter().flat_map(|status| &status.conditions))
-}
-
-pub(super) fn worst_condition<'a>(conditions: impl Iterator<Item = &'a RouteCondition>) -> Option<Obstacle> {
-    let of = |condition: &RouteCondition| Obstacle {
-        state: match TRANSIENT_REASONS.contains(&condition.reason) {
-            true => RolloutState::Pending,
-            false => RolloutState::Rejected,
-        },
-        reason: format!("{}: {}", condition.reason, condition.message),
-    };
-    let problems = conditions.filter(|c| c.is_problem() && c.kind != PROTOCOL_CONDITION);
-    problems.map(of).min_by_key(|obstacle| std::cmp::Reverse(obstacle.state))
-}
-
-/// The obstacle of a route that other routes leave no request. `owner` is the cluster that sent it.
-fn shadowed(findings: &[ConfigFinding], owner: Option<&ClusterName>) -> Option<Obstacle> {
-    let finding =
-        findings.iter().find(|found| found.kind == FindingKind::Shadowed && found.owner.as_ref() == owner)?;
-    Some(Obstacle { state: RolloutState::Rejected, reason: finding.to_string() })
-}
-
-fn received(status: &ReceivedStatus, findings: &[ConfigFinding]) -> ReceivedObject {
-    let is_choice = matches!(status.effect, ReceivedEffect::Refused | ReceivedEffect::Replaced);
-    let state = if is_choice { RolloutState::Overridden } else { RolloutState::Pending };
-    ReceivedObject {
-        service: status.service.to_string(),
-        digest: sha256(status.spec.as_bytes()),
-        obstacle: why_not_applied(status)
-            .or_else(|| why_unresolved(status))
-            .map(|reason| Obstacle { state, reason })
-            // The sender may already have removed the other route. Its own verdict ends the wait.
-            .or_else(|| Some(Obstacle { state, ..shadowed(findings, Some(&status.sender))? })),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
-
-    fn route(spec: Value) -> RoutingObject {
-        let [kind, namespace, name] = ["HTTPRoute", "shop", "cart"].map(str::to_owned);
-        let document = RoutingDocument { kind, namespace, name, scope: None, spec: Some(spec) };
-        parse(&document, &SharedProxyConfig::default(), Millis(0)).unwrap()
-    }
+    use sealane_api::rollout_kinds::RolloutSupport;
+    use std::sync::Arc;
 
     #[test]
-    fn defaults_of_the_api_server_are_no_other_content() {
-        let parents = json!([{"group": "", "kind": "Service", "name": "cart"}]);
-        let written =
-            route(json!({"parentRefs": parents, "rules": [{"backendRefs": [{"name": "v1", "port": 80}]}]}));
-        let stored = |weight: u32| {
-            route(json!({"parentRefs": parents, "rules": [{
-                "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
-                "backendRefs": [{"group": "", "kind": "Service", "name": "v1", "port": 80, "weight": weight}],
-            }]}))
-        };
-        assert_eq!([1, 2].map(|weight| has_same_content(&stored(weight), &written)), [true, false]);
+    fn the_agent_checks_every_kind_that_servers_ask_about() {
+        for kind in Kind::ALL {
+            let [name, namespace] = ["a", "shop"].map(str::to_owned);
+            let document =
+                RoutingDocument { kind: kind.name().to_owned(), namespace, name, ..Default::default() };
+            assert_eq!(
+                index_key(&document).ok().map(|key| key.kind()),
+                RolloutSupport::of(kind).map(|_| kind)
+            );
+        }
     }
 
     #[test]

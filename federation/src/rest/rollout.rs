@@ -1,33 +1,33 @@
-//! `/rollout`: whether routes, policies or a revision are in force in every cluster and proxy. `sealane wait` polls it.
+//! `/rollout`: whether objects or a revision are in force in every cluster and proxy. `sealane wait` polls it.
+//!
+//! Invariant: every object of a request has a check, or is listed as skipped.
 
+mod documents;
+mod exports;
 mod verdict;
 
-use super::routes::{ask_agents, concerns_mesh, document, document_of_kind, importers, json_body, limited};
-use super::what_if::parse_documents;
+use super::routes::{ask_agents, importers, json_body, limited};
 use super::{ApiErrorResponse, ApiJson, ReadContext};
 use crate::context::ServerContext;
 use crate::summaries::ReplicaAnswers;
 use axum::body::Bytes;
 use axum::extract::{State, rejection::BytesRejection};
 use axum::http::Uri;
+use documents::{RequestedObjects, is_always_sealanes, nothing_to_check};
 use sealane_api as api;
-use sealane_api::agent_routes::{GatewayController, RouteAnswer, RouteQuery, RoutingDocument};
+use sealane_api::agent_routes::{GatewayController, RouteAnswer, RoutingDocument};
 use sealane_api::routes::{
-    LaggingProxies, ObjectAbsence, Rollout, RolloutCheck, RolloutRequest, RolloutState,
+    LaggingProxies, ObjectAbsence, Rollout, RolloutCheck, RolloutRequest, RolloutState, SkipReason,
+    SkippedSubject,
 };
 use sealane_core::compute::routing_owner;
 use sealane_core::identity::ClusterId;
-use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Revision;
-use sealane_route::kind::ObjectKind;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use verdict::{ClusterReport, RolloutFacts};
 
-const NOTHING_TO_CHECK: &str = "the file has no route for a Service, a ServiceImport or a Gateway of Sealane, and no TrafficPolicy or EgressPolicy";
-const EGRESS_POLICY_KIND: &str = "EgressPolicy";
-
-/// Checks whether routes, TrafficPolicies, EgressPolicies or a revision are in force. It asks the agents, and changes nothing.
+/// Checks whether objects or a revision are in force. It asks the agents, and changes nothing.
 #[utoipa::path(post, path = "/api/v1/rollout", tag = "status", request_body = RolloutRequest,
     params(super::openapi::ConsistentParam),
     responses((status = 200, body = Rollout), (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
@@ -37,11 +37,12 @@ pub(super) async fn rollout(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<ApiJson<Rollout>, ApiErrorResponse> {
     let request: RolloutRequest = json_body(body)?;
-    let documents = documents(&request).map_err(ApiErrorResponse::invalid)?;
+    let requested = RequestedObjects::of(&request).map_err(ApiErrorResponse::invalid)?;
     let revision = request.revision.as_deref().map(str::parse::<Revision>).transpose();
     let revision = revision.map_err(|error| ApiErrorResponse::invalid(format!("revision: {error}")))?;
-    let query =
-        limited(RouteQuery::Rollout { objects: documents.clone(), revision: request.revision.clone() })?;
+    let query = limited(requested.query(request.revision.clone()))?;
+    let counts = requested.counts();
+    let RequestedObjects { documents, mut skipped } = requested;
     let (state, freshness, source, ignored) = {
         let reading = ReadContext::begin(&serving, &uri).await?;
         let find =
@@ -63,7 +64,15 @@ pub(super) async fn rollout(
         let names = names.filter(|name| !ignored.contains(name)).collect();
         receivers.insert(service.to_string(), (owner.name.clone(), names));
     }
-    let needed: BTreeSet<&ClusterName> = receivers.values().flat_map(|(_, names)| names).collect();
+    let exporters = checked().filter(|cluster| source.as_ref().is_none_or(|source| *source == cluster.name));
+    let exports = exports::stored_exports(
+        &state,
+        &documents,
+        &exporters.map(AsRef::as_ref).collect::<Vec<_>>(),
+        &ignored,
+    );
+    let mut needed: BTreeSet<&ClusterName> = receivers.values().flat_map(|(_, names)| names).collect();
+    needed.extend(exports.values().flat_map(|export| export.imports.keys()));
     let rest =
         checked().filter(|cluster| needed.contains(&cluster.name) && !answers.contains_key(&cluster.id));
     let rest = rest.map(|cluster| (cluster.id, query.clone())).collect();
@@ -77,24 +86,24 @@ pub(super) async fn rollout(
         {
             disconnected.push(proxy.pod.clone(), "it is not connected to its agent".to_owned());
         }
-        Some((
-            state.clusters.get(&id)?.name.clone(),
-            ClusterReport::new(answers, documents.len(), disconnected),
-        ))
+        Some((state.clusters.get(&id)?.name.clone(), ClusterReport::new(answers, counts, disconnected)))
     };
     let controllers = Vec::from_iter((0..documents.len()).map(|at| gateway_controller(&answers, at)));
     let facts = RolloutFacts {
         silent_exporters: silent_exporters(&state, &answers),
         reports: answers.into_iter().filter_map(report).collect(),
         receivers,
+        exports,
         source,
         generation: request.generation,
         stores_routes: serving.supports_routes(),
     };
-    let mut checks = check_documents(&facts, &documents, &controllers)?;
+    let mut checks =
+        check_documents(&facts, &documents, &controllers, &mut skipped).map_err(ApiErrorResponse::invalid)?;
     checks.extend(revision.into_iter().flat_map(|revision| facts.check_revision(revision)));
+    skipped.extend(facts.unchecked_clusters(&checks));
     let worst = checks.iter().map(|check| check.state).fold(RolloutState::InForce, Ord::max);
-    Ok(ApiJson(Rollout { freshness, state: worst, checks }))
+    Ok(ApiJson(Rollout { freshness, state: worst, checks, skipped: Some(skipped) }))
 }
 
 fn silent_exporters(
@@ -111,44 +120,46 @@ fn silent_exporters(
 /// Who controls the Gateways of the document at position `at`, by the answers of all clusters.
 fn gateway_controller(answers: &BTreeMap<ClusterId, ReplicaAnswers>, at: usize) -> GatewayController {
     let reported = answers.values().flatten().flatten().filter_map(|answer| match answer {
-        RouteAnswer::Rollout(replica) => Some(replica.objects.get(at)?.gateway),
+        RouteAnswer::Rollout(replica) => {
+            Some(replica.objects.get(at).map_or(GatewayController::Unknown, |it| it.gateway))
+        }
         _ => None,
     });
     let silent = answers.values().any(Result::is_err).then_some(GatewayController::Unknown);
     reported.chain(silent).max().unwrap_or_default()
 }
 
-/// The positions of the documents to check: Sealane's, or without any, the routes whose Gateway may still become Sealane's.
-fn checked_positions(documents: &[RoutingDocument], controllers: &[GatewayController]) -> Vec<usize> {
-    use GatewayController::{Missing, Sealane, Unknown};
-    let all = 0..documents.len();
-    let own =
-        Vec::from_iter(all.clone().filter(|&at| concerns_mesh(&documents[at]) || controllers[at] == Sealane));
-    if own.is_empty() {
-        all.filter(|&at| matches!(controllers[at], Missing | Unknown)).collect()
-    } else {
-        own
-    }
-}
-
+/// Checks Sealane's documents, or without any, those whose Gateway may still become Sealane's. Adds the others to `skipped`.
 fn check_documents(
     facts: &RolloutFacts,
     documents: &[RoutingDocument],
     controllers: &[GatewayController],
-) -> Result<Vec<RolloutCheck>, ApiErrorResponse> {
-    let positions = checked_positions(documents, controllers);
-    if positions.is_empty() && !documents.is_empty() {
-        return Err(ApiErrorResponse::invalid(format!(
-            "{NOTHING_TO_CHECK}. Its routes belong to another controller"
-        )));
+    skipped: &mut Vec<SkippedSubject>,
+) -> Result<Vec<RolloutCheck>, String> {
+    let skip_reason = |(document, controller): (&RoutingDocument, &GatewayController)| match controller {
+        _ if is_always_sealanes(document) => None,
+        GatewayController::Sealane => None,
+        GatewayController::Missing => Some(SkipReason::GatewayNotFound),
+        GatewayController::Unknown => Some(SkipReason::ControllerUnknown),
+        GatewayController::Other => Some(SkipReason::OtherController),
+        GatewayController::NotApplicable => Some(SkipReason::Unused),
+    };
+    let reasons = Vec::from_iter(documents.iter().zip(controllers).map(skip_reason));
+    let (has_own, mut checks) = (reasons.contains(&None), Vec::new());
+    for (at, (document, reason)) in documents.iter().zip(reasons).enumerate() {
+        let absence = match reason {
+            None => None,
+            Some(SkipReason::ControllerUnknown) if !has_own => None,
+            Some(SkipReason::GatewayNotFound) if !has_own => Some(ObjectAbsence::GatewayNotFound),
+            Some(reason) => {
+                skipped.push(SkippedSubject { subject: document.to_string(), reason });
+                continue;
+            }
+        };
+        let found = facts.check_object(at, document).into_iter();
+        checks.extend(found.map(|check| RolloutCheck { absence: absence.or(check.absence), ..check }));
     }
-    let checks = positions.into_iter().flat_map(|at| {
-        let lacks_gateway = !concerns_mesh(&documents[at]) && controllers[at] == GatewayController::Missing;
-        let absence = lacks_gateway.then_some(ObjectAbsence::GatewayNotFound);
-        let checks = facts.check_object(at, &documents[at]).into_iter();
-        checks.map(move |check| RolloutCheck { absence: absence.or(check.absence), ..check })
-    });
-    Ok(checks.collect())
+    if checks.is_empty() && !documents.is_empty() { Err(nothing_to_check(skipped)) } else { Ok(checks) }
 }
 
 /// The services with whose exports the reported objects travel.
@@ -159,50 +170,6 @@ fn travelling_services(answers: &BTreeMap<ClusterId, ReplicaAnswers>) -> BTreeSe
     });
     let services = objects.flat_map(|object| &object.own).flat_map(|own| &own.travels_with);
     services.filter_map(|service| ServiceKey::parse(service).ok()).collect()
-}
-
-/// The objects that a request names or contains.
-fn documents(request: &RolloutRequest) -> Result<Vec<RoutingDocument>, String> {
-    let mut documents = request.objects.iter().map(|name| named(name)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(text) = &request.manifests {
-        let objects = parse_documents(text)?;
-        let items = objects.iter().flat_map(|object| match &object["items"] {
-            Value::Array(items) => items.as_slice(),
-            _ => std::slice::from_ref(object),
-        });
-        let read = |object: &Value| match object["kind"].as_str() {
-            Some(EGRESS_POLICY_KIND) => document_of_kind(object, "sealane.dev/", EGRESS_POLICY_KIND),
-            _ => document(object),
-        };
-        let found = items.filter_map(|object| read(object).transpose()).collect::<Result<Vec<_>, _>>()?;
-        if found.is_empty() {
-            return Err(NOTHING_TO_CHECK.to_owned());
-        }
-        documents.extend(found);
-    }
-    if documents.is_empty() && request.revision.is_none() {
-        return Err("nothing to check: give objects, manifests or a revision".to_owned());
-    }
-    Ok(documents)
-}
-
-/// Parses `KIND/NAMESPACE/NAME`. The kind may be in any case.
-fn named(text: &str) -> Result<RoutingDocument, String> {
-    let kinds =
-        Vec::from_iter(ObjectKind::ALL.into_iter().map(ObjectKind::as_str).chain([EGRESS_POLICY_KIND]));
-    let invalid = || {
-        let kinds = kinds.join(", ").to_lowercase();
-        format!("{text:?} is not KIND/NAMESPACE/NAME, where KIND is one of {kinds}")
-    };
-    let [kind, namespace, name] = text.split('/').collect::<Vec<_>>()[..] else { return Err(invalid()) };
-    let kind = kinds.iter().copied().find(|known| known.eq_ignore_ascii_case(kind));
-    Ok(RoutingDocument {
-        kind: kind.filter(|_| !name.is_empty()).ok_or_else(invalid)?.to_owned(),
-        namespace: Namespace::parse(namespace).map_err(|error| error.to_string())?.to_string(),
-        name: name.to_owned(),
-        scope: None,
-        spec: None,
-    })
 }
 
 #[cfg(test)]

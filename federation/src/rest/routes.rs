@@ -38,33 +38,25 @@ pub(super) fn json_body<T: DeserializeOwned>(
 pub(super) fn document(object: &Value) -> Result<Option<RoutingDocument>, String> {
     let Some(kind) = object["kind"].as_str().and_then(ObjectKind::parse) else { return Ok(None) };
     let group = if kind == ObjectKind::TrafficPolicy { "sealane.dev/" } else { "gateway.networking.k8s.io/" };
-    document_of_kind(object, group, kind.as_str())
-}
-
-/// Reads an object of this kind; `None` if its `apiVersion` does not start with `group`.
-pub(super) fn document_of_kind(
-    object: &Value,
-    group: &str,
-    kind: &str,
-) -> Result<Option<RoutingDocument>, String> {
     if object["apiVersion"].as_str().is_some_and(|version| !version.starts_with(group)) {
         return Ok(None);
     }
+    document_of_kind(object, kind.as_str(), &object["spec"]).map(Some)
+}
+
+/// Reads an object of this kind, with `spec` as its content.
+pub(super) fn document_of_kind(object: &Value, kind: &str, spec: &Value) -> Result<RoutingDocument, String> {
     let metadata = &object["metadata"];
     let name = metadata["name"].as_str().ok_or_else(|| format!("a {kind} has no metadata.name"))?;
     let namespace = Namespace::parse(metadata["namespace"].as_str().unwrap_or("default"));
-    Ok(Some(RoutingDocument {
+    Ok(RoutingDocument {
         kind: kind.to_owned(),
         namespace: namespace.map_err(|error| format!("{kind} {name}: {error}"))?.to_string(),
         name: name.to_owned(),
         scope: metadata["annotations"][SCOPE_ANNOTATION].as_str().map(str::to_owned),
-        spec: Some(
-            Some(&object["spec"])
-                .filter(|spec| spec.is_object())
-                .cloned()
-                .ok_or(format!("{kind} {name} has no spec"))?,
-        ),
-    }))
+        annotations: BTreeMap::new(),
+        spec: Some(spec.is_object().then(|| spec.clone()).ok_or(format!("{kind} {name} has no spec"))?),
+    })
 }
 
 /// False for a route whose parents are all of other kinds than Service and ServiceImport.

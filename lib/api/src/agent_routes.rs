@@ -11,6 +11,9 @@ use crate::routes::{
     BackendTarget, ExplainedRequest, LaggingProxies, MatchedRoutes, ObjectAbsence, ServiceShares,
     SharesChange,
 };
+use sealane_core::model::service::Export;
+use sealane_core::name::ClusterName;
+use sealane_core::view::Import;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +30,11 @@ pub enum RouteQuery {
     },
     /// Which objects and which revision have the agent replica and its proxies applied?
     Rollout {
-        /// The objects.
+        /// Routes, TrafficPolicies and EgressPolicies. An agent before 0.5 refuses the query if this has another kind.
         objects: Vec<RoutingDocument>,
+        /// The objects of all other kinds. An agent before 0.5 ignores them.
+        #[serde(default)]
+        other_objects: Vec<RoutingDocument>,
         /// The revision.
         revision: Option<String>,
     },
@@ -135,24 +141,28 @@ pub enum RouteAnswer {
     Simulate(Simulation),
 }
 
-/// A route or a TrafficPolicy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// An object that a query is about.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RoutingDocument {
     /// The kind, such as `HTTPRoute`.
     pub kind: String,
-    /// The namespace.
+    /// The namespace; empty for a GatewayClass.
     pub namespace: String,
     /// The name.
     pub name: String,
     /// The annotation `sealane.dev/scope`.
     pub scope: Option<String>,
-    /// The `spec`; `None` means any content.
+    /// Sealane's annotations of a ServiceExport.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
+    /// The `spec`, or the [public entries](crate::rollout_kinds::public_entries) of a Secret or a ConfigMap. `None` means any content.
     pub spec: Option<serde_json::Value>,
 }
 
 impl std::fmt::Display for RoutingDocument {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{separator}{}", self.kind, self.namespace, self.name)
     }
 }
 
@@ -165,7 +175,7 @@ pub struct ReplicaRollout {
     pub proxies: u32,
     /// The proxies that have not applied the revision of the query.
     pub behind_revision: LaggingProxies,
-    /// The objects, in the order of the query.
+    /// The query's `objects`, and then its `other_objects` if the agent knows that field.
     pub objects: Vec<ObjectRollout>,
 }
 
@@ -183,13 +193,69 @@ pub struct ObjectRollout {
     pub received: Vec<ReceivedObject>,
     /// The proxies that have another version than the replica.
     pub lagging: LaggingProxies,
+    /// For a Gateway or a ListenerSet: how many of the Gateway's proxies are connected to this replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway_proxies: Option<u32>,
+    /// For a ServiceExport: the cluster's own export of this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export: Option<ExportSettings>,
+    /// For a ServiceExport: the cluster's import of this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import: Option<ImportSettings>,
+}
+
+/// What a ServiceExport decides in its own cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ExportSettings {
+    /// The exported labels.
+    pub labels: BTreeMap<String, String>,
+    /// The exported annotations.
+    pub annotations: BTreeMap<String, String>,
+    /// The clusters that may import it; `None` allows all.
+    pub allowed_importers: Option<BTreeSet<String>>,
+    /// The clusters whose callers the proxies admit.
+    pub importers: BTreeSet<String>,
+}
+
+impl ExportSettings {
+    /// The settings of an export; `None` if it is invalid. `importers` includes the exporting cluster.
+    pub fn of<'a>(export: &Export, importers: impl IntoIterator<Item = &'a ClusterName>) -> Option<Self> {
+        let spec = export.spec.as_ref().ok()?;
+        Some(ExportSettings {
+            labels: spec.labels.clone(),
+            annotations: spec.annotations.clone(),
+            allowed_importers: export
+                .importers
+                .as_ref()
+                .map(|all| all.iter().map(ToString::to_string).collect()),
+            importers: importers.into_iter().map(ToString::to_string).collect(),
+        })
+    }
+}
+
+/// What ServiceExports decide in an importing cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ImportSettings {
+    /// The exporting clusters.
+    pub clusters: BTreeSet<String>,
+    /// The import's labels.
+    pub labels: BTreeMap<String, String>,
+    /// The import's annotations.
+    pub annotations: BTreeMap<String, String>,
+}
+
+impl From<&Import> for ImportSettings {
+    fn from(import: &Import) -> Self {
+        let clusters = import.clusters.iter().map(ToString::to_string).collect();
+        ImportSettings { clusters, labels: import.labels.clone(), annotations: import.annotations.clone() }
+    }
 }
 
 /// Who controls a route's Gateway. Of several parents or clusters, the greatest value decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GatewayController {
-    /// The route names no Gateway, or the agent runs none.
+    /// The object names no Gateway, no Gateway uses it, or the agent runs none.
     #[default]
     NotApplicable,
     /// The Gateway does not exist yet.
@@ -203,7 +269,7 @@ pub enum GatewayController {
 }
 
 /// An object of the agent's own cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OwnObject {
     /// Its `metadata.generation`.
     pub generation: u64,
@@ -215,6 +281,12 @@ pub struct OwnObject {
     pub obstacle: Option<Obstacle>,
     /// The services whose exports include it.
     pub travels_with: Vec<String>,
+    /// Why no proxy enforces the policy for something that it selects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_enforced: Option<String>,
+    /// Its other conditions that are false.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// An object that another cluster sent.

@@ -15,6 +15,7 @@ mod observations;
 pub mod observed_calls;
 mod problems;
 pub mod requests;
+pub mod rollout_kinds;
 pub mod routes;
 mod traffic;
 mod trust;

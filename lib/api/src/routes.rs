@@ -8,11 +8,11 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RolloutRequest {
-    /// Routes and TrafficPolicies as `KIND/NAMESPACE/NAME`, in the version that their cluster's agent has.
+    /// Objects as `KIND/NAMESPACE/NAME` or `gatewayclass/NAME`, in the version that their cluster's agent has.
     pub objects: Vec<String>,
     /// The lowest `metadata.generation` of `objects` that counts.
     pub generation: Option<u64>,
-    /// YAML or JSON documents. Its routes and TrafficPolicies count only with exactly this content.
+    /// YAML or JSON documents. Their objects count only with exactly this content.
     pub manifests: Option<String>,
     /// A revision that every cluster and proxy must have applied.
     pub revision: Option<String>,
@@ -32,6 +32,50 @@ pub struct Rollout {
     pub state: RolloutState,
     /// One check for each object or revision, and each cluster that it concerns.
     pub checks: Vec<RolloutCheck>,
+    /// What `state` says nothing about. Servers before 0.5 omit it, and check only routes, TrafficPolicies and EgressPolicies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<Vec<SkippedSubject>>,
+}
+
+/// An object of the manifests, or a cluster, that a rollout leaves out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SkippedSubject {
+    /// The object or the cluster.
+    pub subject: String,
+    /// Why it is left out.
+    pub reason: SkipReason,
+}
+
+/// Why a rollout leaves an object or a cluster out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipReason {
+    /// The object's Gateway does not exist.
+    GatewayNotFound,
+    /// An agent does not say who controls the object's Gateway.
+    ControllerUnknown,
+    /// The object or its Gateway belongs to another controller.
+    OtherController,
+    /// No Gateway of Sealane uses the object.
+    Unused,
+    /// The cluster's agent does not answer, and the cluster exports nothing from the objects' namespaces.
+    NoAnswer,
+    /// The object is no configuration of Sealane's proxies.
+    #[serde(other)]
+    OtherKind,
+}
+
+impl std::fmt::Display for SkipReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::GatewayNotFound => "its Gateway does not exist",
+            Self::ControllerUnknown => "an agent does not say whether it belongs to Sealane",
+            Self::OtherController => "it belongs to another controller",
+            Self::Unused => "no Gateway of Sealane uses it",
+            Self::NoAnswer => "its agent does not answer",
+            Self::OtherKind => "not a route, a policy or other configuration of Sealane",
+        })
+    }
 }
 
 /// How far an object or a revision has come.
@@ -66,6 +110,40 @@ pub struct RolloutCheck {
     /// Set if the object does not exist. The state is then `pending`, because it may still be created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<ObjectAbsence>,
+    /// Set if the state is `pending` for another cause than a change that is still on its way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_cause: Option<PendingCause>,
+    /// The conditions that are false, although the proxies have applied the object.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+impl RolloutCheck {
+    /// A pending check that concerns no cluster.
+    #[must_use]
+    pub fn pending(subject: String, reason: String) -> Self {
+        RolloutCheck {
+            subject,
+            cluster: None,
+            state: RolloutState::Pending,
+            reason: Some(reason),
+            proxies: 0,
+            lagging: LaggingProxies::default(),
+            absence: None,
+            pending_cause: None,
+            warnings: Vec::new(),
+        }
+    }
+}
+
+/// Why waiting alone may not bring a pending object into force.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PendingCause {
+    /// An agent or the servers are too old to check the object's kind.
+    CannotCheck,
+    /// All connected proxies have applied the policy, but a pod, a Gateway or an exit that it selects has no proxy that enforces it.
+    NotEnforced,
 }
 
 /// How an object is known not to exist. If agents differ, the last of these counts.

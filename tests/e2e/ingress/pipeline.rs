@@ -2,6 +2,7 @@
 
 use super::wait_for_output;
 use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::ingress::{SECRET_MANIFEST, gateway_and_route};
 use sealane_demo::harness::{LabCluster, LocalFederation};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -31,8 +32,27 @@ pub(super) async fn check_foreign_routes_are_refused(
     let file = file.to_string_lossy();
     let result = federation.sealane(&["wait", "-f", &file, "--allow-missing", "--timeout", "60s"]).await;
     let error = format!("{:#}", result.err().context("the wait fails")?);
-    ensure!(error.contains("belong to another controller"), "{error}");
+    ensure!(error.contains("belongs to another controller"), "{error}");
     cluster.remove("theirs")
+}
+
+/// `wait` checks the Gateway, its route and its Secret as `cluster` has them, and notices another listener or certificate.
+pub(super) async fn check_wait(
+    federation: &LocalFederation,
+    cluster: &LabCluster,
+    file: &Path,
+) -> Result<()> {
+    let secret = std::fs::read_to_string(cluster.root().join(format!("manifests/{SECRET_MANIFEST}.yaml")))?;
+    let (applied, path) = (format!("{}---\n{secret}", gateway_and_route("cart")), file.to_string_lossy());
+    std::fs::write(file, &applied)?;
+    let output = federation.sealane(&["wait", "-f", &path]).await?;
+    ensure!(output.matches("in force").count() == 3 && output.contains("Secret shop/shop-tls"), "{output}");
+    for other in [applied.replace("name: https,", "name: tls,"), applied.replace("BEGIN CERTIFICATE", "")] {
+        std::fs::write(file, other)?;
+        wait_for_output(federation, &["wait", "-f", &path, "--timeout=1s"], "other content than the file")
+            .await?;
+    }
+    Ok(())
 }
 
 /// The Gateway in east has the one route `public`, to `cart` in west.

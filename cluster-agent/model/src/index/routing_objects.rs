@@ -165,6 +165,12 @@ impl RoutingObjects {
         }
     }
 
+    /// Finds a ReferenceGrant.
+    #[must_use]
+    pub fn grant(&self, key: &GrantKey) -> Option<&ReferenceGrant> {
+        self.grants.get(key).map(AsRef::as_ref)
+    }
+
     pub(crate) fn set_grant(&mut self, key: &GrantKey, grant: Option<ReferenceGrant>) {
         shared_map::set(&mut self.grants, key, grant);
     }

@@ -1,4 +1,4 @@
-//! Asks the API server whether a route, a TrafficPolicy or an EgressPolicy exists. The watch cannot tell, because it may lag.
+//! Asks the API server whether an object that `sealane wait` names exists. The watch cannot tell, because it may lag.
 
 use super::collection::Collection;
 use kube::Client;
@@ -21,13 +21,23 @@ pub enum RouteLookup {
 /// Looks an object up with a consistent read; `None` if that fails. The caller sets the timeout.
 pub async fn look_up_route(client: &Client, key: &IndexedObjectKey) -> Option<RouteLookup> {
     let (namespace, name) = match key {
-        IndexedObjectKey::Route(key) => (&key.namespace, &key.name),
-        IndexedObjectKey::EgressPolicy(key) => (&key.namespace, &key.name),
+        IndexedObjectKey::Route(key) => (Some(key.namespace.clone()), key.name.as_str()),
+        IndexedObjectKey::Policy(key) | IndexedObjectKey::EgressPolicy(key) => {
+            (Some(key.namespace.clone()), key.name.as_str())
+        }
+        IndexedObjectKey::Grant(key) => (Some(key.namespace.clone()), key.name.as_str()),
+        IndexedObjectKey::Export(key)
+        | IndexedObjectKey::ForeignMesh(key)
+        | IndexedObjectKey::ForeignService(key) => (Some(key.namespace.clone()), key.name.as_str()),
+        // The agent may read Secrets and ConfigMaps only in some namespaces.
+        IndexedObjectKey::Ingress(_, name) if key.kind().is_custom() => {
+            (name.namespace.parse().ok(), name.name.as_str())
+        }
         _ => return None,
     };
     // Unlike a GET of the object, a list responds with 404 only if the kind is missing.
     let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
-    let routes = Collection { kind: key.kind(), namespace: Some(namespace.clone()) };
+    let routes = Collection { kind: key.kind(), namespace };
     for collection in routes.paths().into_iter().map(Request::new) {
         let response = client.send(collection.list_metadata(&by_name).ok()?.map(Into::into)).await.ok()?;
         match response.status().as_u16() {

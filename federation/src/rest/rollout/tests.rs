@@ -1,10 +1,22 @@
+use super::documents::{ObjectCounts, named};
+use super::exports::StoredExport;
 use super::*;
-use sealane_api::agent_routes::{ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout};
+use sealane_api::agent_routes::{
+    ExportSettings, ImportSettings, ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout,
+    RouteQuery,
+};
+use sealane_api::routes::PendingCause;
+
+const ONE_OBJECT: ObjectCounts = ObjectCounts { of_old_agent: 0, all: 1 };
+
+fn file(text: &str) -> Result<RequestedObjects, String> {
+    RequestedObjects::of(&RolloutRequest { manifests: Some(text.to_owned()), ..Default::default() })
+}
 
 fn own(generation: u8) -> ObjectRollout {
     let travels_with = vec!["shop/cart".to_owned()];
     let (digest, generation) = ([generation; 32], generation.into());
-    let own = OwnObject { generation, digest, has_content: true, obstacle: None, travels_with };
+    let own = OwnObject { generation, digest, has_content: true, travels_with, ..OwnObject::default() };
     ObjectRollout { own: Some(own), ..ObjectRollout::default() }
 }
 
@@ -31,13 +43,14 @@ fn facts(west: Vec<ObjectRollout>, east: Vec<ObjectRollout>) -> RolloutFacts {
         } else {
             Ok(objects.into_iter().map(replica).collect())
         };
-        (name.parse().unwrap(), ClusterReport::new(answers, 1, LaggingProxies::default()))
+        (name.parse().unwrap(), ClusterReport::new(answers, ONE_OBJECT, LaggingProxies::default()))
     };
     RolloutFacts {
         reports: [("west", west), ("east", east), ("far", Vec::new())].map(report).into(),
         receivers: [("shop/cart".to_owned(), ("west".parse().unwrap(), vec!["east".parse().unwrap()]))]
             .into(),
         silent_exporters: [("far".parse().unwrap(), ["blog".to_owned()].into())].into(),
+        exports: BTreeMap::new(),
         source: None,
         generation: None,
         stores_routes: true,
@@ -129,41 +142,52 @@ fn malformed_requests_are_refused() {
         "httproute/Shop/cart",
         "httproute/shop/",
         "httproute/a/b/c",
+        "gateway/public",
+        "gatewayclass/shop/a",
     ] {
         assert!(named(name).is_err(), "{name}");
     }
-    let file =
-        |text: &str| documents(&RolloutRequest { manifests: Some(text.to_owned()), ..Default::default() });
     for foreign in [
         "kind: Service",
         "{apiVersion: gateway.kgateway.dev/v1, kind: TrafficPolicy, metadata: {name: a}, spec: {}}",
     ] {
-        assert!(file(foreign).unwrap_err().starts_with("the file has no route"), "{foreign}");
+        assert!(file(foreign).unwrap_err().starts_with("the file has no object to wait for"), "{foreign}");
     }
     assert_eq!(file("kind: TCPRoute\nmetadata: {name: db}").unwrap_err(), "TCPRoute db has no spec");
     let list = file("kind: List\nitems: [{kind: TCPRoute, metadata: {name: db}, spec: {}}]").unwrap();
-    assert_eq!(list[0].to_string(), "TCPRoute default/db");
-    assert!(documents(&RolloutRequest::default()).is_err());
+    assert_eq!(list.documents[0].to_string(), "TCPRoute default/db");
+    assert!(RequestedObjects::of(&RolloutRequest::default()).is_err());
+    let misspelled = file("{apiVersion: sealane.dev/v1alpha1, kind: Accesspolicy, metadata: {name: a}}");
+    assert_eq!(misspelled.unwrap_err(), "Accesspolicy a: Sealane has no such kind");
 }
 
 #[test]
 fn a_route_of_a_gateway_is_skipped_unless_an_agent_has_that_gateway() {
     let route = "{kind: HTTPRoute, metadata: {name: a}, spec: {parentRefs: [{name: ingress}]}}";
     let (objects, manifests) = (vec!["httproute/shop/cart".to_owned()], Some(route.to_owned()));
-    let both = documents(&RolloutRequest { objects, manifests, ..Default::default() }).unwrap();
+    let both =
+        RequestedObjects::of(&RolloutRequest { objects, manifests, ..Default::default() }).unwrap().documents;
     for (gateway, beside_another, alone) in [
-        (GatewayController::NotApplicable, 1, None),
-        (GatewayController::Other, 1, None),
-        (GatewayController::Missing, 1, Some(Some(ObjectAbsence::GatewayNotFound))),
-        (GatewayController::Unknown, 1, Some(None)),
-        (GatewayController::Sealane, 2, Some(None)),
+        (GatewayController::NotApplicable, Some(SkipReason::Unused), None),
+        (GatewayController::Other, Some(SkipReason::OtherController), None),
+        (
+            GatewayController::Missing,
+            Some(SkipReason::GatewayNotFound),
+            Some(Some(ObjectAbsence::GatewayNotFound)),
+        ),
+        (GatewayController::Unknown, Some(SkipReason::ControllerUnknown), Some(None)),
+        (GatewayController::Sealane, None, Some(None)),
     ] {
+        let (mut no_clusters, mut skipped) = (facts(Vec::new(), Vec::new()), Vec::new());
+        no_clusters.reports.clear();
+        let facts = no_clusters;
+        let checks =
+            check_documents(&facts, &both, &[GatewayController::NotApplicable, gateway], &mut skipped);
         assert_eq!(
-            checked_positions(&both, &[GatewayController::NotApplicable, gateway]).len(),
-            beside_another
+            (checks.unwrap().len() + skipped.len(), skipped.first().map(|it| it.reason)),
+            (2, beside_another)
         );
-        let facts = facts(vec![ObjectRollout::default()], vec![ObjectRollout::default()]);
-        let checks = check_documents(&facts, &both[1..], &[gateway]).ok();
+        let checks = check_documents(&facts, &both[1..], &[gateway], &mut skipped).ok();
         assert_eq!(checks.map(|checks| checks[0].absence), alone, "{gateway:?}");
     }
     let silent = [(ClusterId(1), Err("no answer".to_owned()))].into();
@@ -186,4 +210,103 @@ fn object_is_absent_only_if_every_agent_that_could_have_it_says_so() {
         facts.reports.retain(|cluster, _| cluster.as_str() != "far");
         assert_eq!(facts.check_object(0, &named("httproute/shop/canary").unwrap())[0].absence, expected);
     }
+}
+
+#[test]
+fn every_object_of_a_file_is_queried_or_skipped_and_no_key_is_forwarded() {
+    let requested = file(
+        "{apiVersion: sealane.dev/v1alpha1, kind: AccessPolicy, metadata: {name: deny}, spec: {rules: []}}
+---
+{apiVersion: multicluster.x-k8s.io/v1beta1, kind: ServiceExport, metadata: {name: cart}}
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: edge}, spec: {}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: tls}, data: {tls.crt: chain, tls.key: private}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: cart}}
+---
+{apiVersion: sealane.dev/v1alpha1, kind: EgressPolicy, metadata: {name: out}, spec: {}}",
+    )
+    .unwrap();
+    let query = requested.query(None);
+    assert!(!serde_json::to_string(&query).unwrap().contains("private"));
+    let RouteQuery::Rollout { objects, other_objects, .. } = query else { panic!("{query:?}") };
+    let names = |documents: Vec<RoutingDocument>| Vec::from_iter(documents.iter().map(ToString::to_string));
+    assert_eq!(names(objects), ["EgressPolicy default/out"]);
+    let others = [
+        "AccessPolicy default/deny",
+        "ServiceExport default/cart",
+        "GatewayClass edge",
+        "Secret default/tls",
+    ];
+    assert_eq!(names(other_objects), others);
+    assert_eq!(
+        requested.skipped,
+        [SkippedSubject { subject: "Service cart".to_owned(), reason: SkipReason::OtherKind }]
+    );
+}
+
+/// A cluster's own object that no other cluster receives.
+fn local(change: impl FnOnce(&mut ObjectRollout, &mut OwnObject)) -> ObjectRollout {
+    let (mut entry, mut own) =
+        (ObjectRollout::default(), OwnObject { has_content: true, ..OwnObject::default() });
+    change(&mut entry, &mut own);
+    ObjectRollout { own: Some(own), ..entry }
+}
+
+#[test]
+fn an_old_or_silent_agent_is_named() {
+    let mut facts = facts(vec![local(|_, _| {})], Vec::new());
+    let answers = Ok(vec![RouteAnswer::Rollout(ReplicaRollout::default())]);
+    facts
+        .reports
+        .insert("east".parse().unwrap(), ClusterReport::new(answers, ONE_OBJECT, LaggingProxies::default()));
+    let checks = facts.check_object(0, &named("accesspolicy/shop/deny").unwrap());
+    assert_eq!(checks[0].pending_cause, Some(PendingCause::CannotCheck));
+    let far = SkippedSubject { subject: "cluster far".to_owned(), reason: SkipReason::NoAnswer };
+    assert_eq!(facts.unchecked_clusters(&checks), [far]);
+    assert_eq!(
+        lines(checks),
+        "east Pending cannot check this kind: its agent is older than 0.5 | west InForce"
+    );
+}
+
+#[test]
+fn an_object_that_no_proxy_enforces_is_pending() {
+    let gateway = |count| local(|entry, _| entry.gateway_proxies = Some(count));
+    let policy = |reason: Option<&str>| local(|_, own| own.not_enforced = reason.map(str::to_owned));
+    for (replicas, expected) in [
+        (vec![gateway(0), gateway(0)], "west Pending no proxy of the Gateway is connected"),
+        (vec![gateway(0), gateway(1)], "west InForce"),
+        (vec![policy(None), policy(Some("no sidecar"))], "west Pending no sidecar"),
+    ] {
+        assert_eq!(verdict(facts(replicas, vec![ObjectRollout::default()])), expected);
+    }
+}
+
+#[test]
+fn an_export_is_in_force_when_the_servers_and_all_importers_have_it() {
+    let settings = ExportSettings { importers: ["east".to_owned()].into(), ..ExportSettings::default() };
+    let import = ImportSettings { clusters: ["west".to_owned()].into(), ..ImportSettings::default() };
+    let imports = [("east".parse().unwrap(), import.clone())].into();
+    let stored = StoredExport { settings: settings.clone(), refusal: None, imports };
+    let check = |reported: &ExportSettings, stored: &StoredExport, import: Option<&ImportSettings>| {
+        let west = local(|entry, _| entry.export = Some(reported.clone()));
+        let east = ObjectRollout { import: import.cloned(), ..ObjectRollout::default() };
+        let exports = [((0, "west".parse().unwrap()), stored.clone())].into();
+        verdict(RolloutFacts { exports, ..facts(vec![west], vec![east]) })
+    };
+    assert_eq!(check(&settings, &stored, Some(&import)), "west InForce | east InForce");
+    assert_eq!(
+        check(&settings, &stored, None),
+        "west InForce | east Pending its agent has not imported this version"
+    );
+    let narrowed = ExportSettings { allowed_importers: Some(BTreeSet::new()), ..settings.clone() };
+    assert!(check(&narrowed, &stored, None).starts_with("west Pending the servers have not accepted"));
+    assert!(
+        check(&ExportSettings::default(), &stored, None)
+            .starts_with("west Pending its agent has an older list")
+    );
+    let refused = StoredExport { refusal: Some("no grant".to_owned()), ..stored.clone() };
+    assert!(check(&settings, &refused, None).starts_with("west Rejected no grant"));
 }

@@ -2,9 +2,16 @@
 //!
 //! Invariant: a cluster counts only if every replica of its agent that answered, and every proxy, has the same version.
 
+use super::documents::ObjectCounts;
+use super::exports::{StoredExport, StoredExports};
 use crate::summaries::ReplicaAnswers;
-use sealane_api::agent_routes::{Obstacle, OwnObject, ReplicaRollout, RouteAnswer, RoutingDocument};
-use sealane_api::routes::{LaggingProxies, ObjectAbsence, RolloutCheck, RolloutState};
+use sealane_api::agent_routes::{
+    ExportSettings, ImportSettings, ObjectRollout, Obstacle, OwnObject, ReplicaRollout, RouteAnswer,
+    RoutingDocument,
+};
+use sealane_api::routes::{
+    LaggingProxies, ObjectAbsence, PendingCause, RolloutCheck, RolloutState, SkipReason, SkippedSubject,
+};
 use sealane_core::name::ClusterName;
 use sealane_core::time::Revision;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,26 +20,85 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct ClusterReport {
     /// The replicas' reports, each with one entry for each object; or why one is missing.
     replicas: Result<Vec<ReplicaRollout>, String>,
+    /// The position of the first object that a replica is too old to check. It and the later ones have empty entries.
+    first_unchecked: usize,
     /// The proxies that run without a connection to the agent.
     disconnected: LaggingProxies,
 }
 
 impl ClusterReport {
-    pub(super) fn new(answers: ReplicaAnswers, objects: usize, disconnected: LaggingProxies) -> Self {
+    pub(super) fn new(answers: ReplicaAnswers, counts: ObjectCounts, disconnected: LaggingProxies) -> Self {
+        let mut first_unchecked = counts.all;
         let replica = |answer| match answer {
-            RouteAnswer::Rollout(replica) if replica.objects.len() == objects => Ok(replica),
+            RouteAnswer::Rollout(mut replica)
+                if [counts.of_old_agent, counts.all].contains(&replica.objects.len()) =>
+            {
+                first_unchecked = first_unchecked.min(replica.objects.len());
+                replica.objects.resize_with(counts.all, ObjectRollout::default);
+                Ok(replica)
+            }
             _ => Err("its agent sent a response to another query".to_owned()),
         };
-        ClusterReport {
-            replicas: answers.and_then(|all| all.into_iter().map(replica).collect()),
-            disconnected,
-        }
+        let replicas = answers.and_then(|all| all.into_iter().map(replica).collect());
+        ClusterReport { replicas, first_unchecked, disconnected }
+    }
+
+    fn entries(&self, at: usize) -> impl Iterator<Item = &ObjectRollout> {
+        self.replicas.iter().flatten().map(move |replica| &replica.objects[at])
     }
 
     /// The newest version of the cluster's own object.
     fn own(&self, at: usize) -> Option<&OwnObject> {
-        let versions = self.replicas.iter().flatten().filter_map(|replica| replica.objects[at].own.as_ref());
-        versions.max_by_key(|own| (own.has_content, own.generation))
+        self.entries(at)
+            .filter_map(|entry| entry.own.as_ref())
+            .max_by_key(|own| (own.has_content, own.generation))
+    }
+
+    /// Checks the object at position `at`.
+    fn check_object(
+        &self,
+        at: usize,
+        (subject, cluster): (&str, &ClusterName),
+        obstacle: impl Fn(&ObjectRollout) -> Option<Obstacle>,
+    ) -> RolloutCheck {
+        if at >= self.first_unchecked {
+            let reason = "cannot check this kind: its agent is older than 0.5".to_owned();
+            return RolloutCheck {
+                cluster: Some(cluster.to_string()),
+                pending_cause: Some(PendingCause::CannotCheck),
+                ..RolloutCheck::pending(subject.to_owned(), reason)
+            };
+        }
+        self.check(
+            (subject, cluster),
+            |replica| obstacle(&replica.objects[at]),
+            |replica| &replica.objects[at].lagging,
+        )
+    }
+
+    /// Adds what counts only after all connected proxies have applied the cluster's own object.
+    fn check_enforcement(&self, at: usize, check: RolloutCheck) -> RolloutCheck {
+        if check.state != RolloutState::InForce {
+            return check;
+        }
+        let owns = || self.entries(at).filter_map(|entry| entry.own.as_ref());
+        let gateway_proxies = self.entries(at).filter_map(|entry| entry.gateway_proxies).max();
+        let (reason, pending_cause) = match owns().find_map(|own| own.not_enforced.clone()) {
+            Some(reason) => (Some(reason), Some(PendingCause::NotEnforced)),
+            None => (
+                (gateway_proxies == Some(0)).then(|| "no proxy of the Gateway is connected".to_owned()),
+                None,
+            ),
+        };
+        let state = if reason.is_some() { RolloutState::Pending } else { check.state };
+        let warnings = owns().map(|own| &own.warnings).max_by_key(|warnings| warnings.len());
+        RolloutCheck {
+            state,
+            reason,
+            pending_cause,
+            warnings: warnings.cloned().unwrap_or_default(),
+            ..check
+        }
     }
 
     /// Checks the replicas, and then their proxies.
@@ -60,6 +126,8 @@ impl ClusterReport {
                 .fold(self.disconnected.count, u32::saturating_add),
             lagging,
             absence: None,
+            pending_cause: None,
+            warnings: Vec::new(),
         }
     }
 }
@@ -73,11 +141,26 @@ fn with_source_state(obstacle: Obstacle, own: &OwnObject) -> Obstacle {
     own.obstacle.clone().filter(|source| source.reason == obstacle.reason).unwrap_or(obstacle)
 }
 
+/// Why the servers or the exporting cluster's proxies do not use the agent's version of an export.
+fn export_obstacle(reported: &ExportSettings, stored: Option<&StoredExport>) -> Option<Obstacle> {
+    let is_same = |stored: &&StoredExport| {
+        stored.settings == ExportSettings { importers: stored.settings.importers.clone(), ..reported.clone() }
+    };
+    let Some(stored) = stored.filter(is_same) else {
+        return Some(pending("the servers have not accepted this version"));
+    };
+    let refusal = stored.refusal.clone().map(|reason| Obstacle { state: RolloutState::Rejected, reason });
+    refusal.or_else(|| {
+        (stored.settings != *reported).then(|| pending("its agent has an older list of importers"))
+    })
+}
+
 /// All that a verdict depends on.
 pub(super) struct RolloutFacts {
     pub(super) reports: BTreeMap<ClusterName, ClusterReport>,
     /// For each service, the cluster that may send its routes, and the other clusters that get them.
     pub(super) receivers: BTreeMap<String, (ClusterName, Vec<ClusterName>)>,
+    pub(super) exports: StoredExports,
     /// The namespaces from which each cluster that did not answer exports. It may have objects there.
     pub(super) silent_exporters: BTreeMap<ClusterName, BTreeSet<String>>,
     /// The cluster that has the objects, if the request names one.
@@ -106,37 +189,62 @@ impl RolloutFacts {
         for (cluster, report) in &self.reports {
             let own = report.own(at);
             let may_have_it = own.is_some()
+                || at >= report.first_unchecked
                 || self.silent_exporters.get(cluster).is_some_and(|all| all.contains(&document.namespace));
             if !self.source.as_ref().map_or(may_have_it, |source| source == cluster) {
                 continue;
             }
-            let obstacle =
-                |replica: &ReplicaRollout| self.own_obstacle(replica.objects[at].own.as_ref(), own);
-            checks.push(report.check((&subject, cluster), obstacle, |replica| &replica.objects[at].lagging));
+            let stored = self.exports.get(&(at, cluster.clone()));
+            let obstacle = |entry: &ObjectRollout| {
+                self.own_obstacle(entry.own.as_ref(), own)
+                    .or_else(|| export_obstacle(entry.export.as_ref()?, stored))
+            };
+            checks.push(report.check_enforcement(at, report.check_object(at, (&subject, cluster), obstacle)));
             if let Some(own) = own.filter(|own| self.other_version(own).is_none()) {
                 checks.extend(self.check_receivers(at, (&subject, cluster), own));
+                let imports = stored.into_iter().flat_map(|export| &export.imports);
+                checks
+                    .extend(imports.filter_map(|import| self.check_import(at, (&subject, cluster), import)));
             }
         }
         if checks.is_empty() {
             let silent = self.reports.iter().filter_map(|(name, r)| Some((name, r.replicas.as_ref().err()?)));
             let silent: String = silent.take(3).map(|(name, why)| format!("; {name}: {why}")).collect();
-            let (reason, lagging) =
-                (Some(format!("no cluster reports it{silent}")), LaggingProxies::default());
-            let state = RolloutState::Pending;
-            checks.push(RolloutCheck {
-                subject,
-                cluster: None,
-                state,
-                reason,
-                proxies: 0,
-                lagging,
-                absence: None,
-            });
+            checks.push(RolloutCheck::pending(subject, format!("no cluster reports it{silent}")));
         }
         if let [only] = &mut checks[..] {
             only.absence = self.absence(at);
         }
         checks
+    }
+
+    /// The clusters that did not answer, and that no check is about. They may have the objects too.
+    pub(super) fn unchecked_clusters(&self, checks: &[RolloutCheck]) -> Vec<SkippedSubject> {
+        let is_checked =
+            |name: &ClusterName| checks.iter().any(|check| check.cluster.as_deref() == Some(name.as_str()));
+        let silent =
+            self.reports.iter().filter(|(name, report)| report.replicas.is_err() && !is_checked(name));
+        silent
+            .map(|(name, _)| SkippedSubject {
+                subject: format!("cluster {name}"),
+                reason: SkipReason::NoAnswer,
+            })
+            .collect()
+    }
+
+    /// Checks a ServiceExport of `exporter` in a cluster that imports it.
+    fn check_import(
+        &self,
+        at: usize,
+        (subject, exporter): (&str, &ClusterName),
+        (importer, expected): (&ClusterName, &ImportSettings),
+    ) -> Option<RolloutCheck> {
+        let obstacle = |entry: &ObjectRollout| {
+            (entry.import.as_ref() != Some(expected))
+                .then(|| pending("its agent has not imported this version"))
+        };
+        let subject = format!("{subject} of {exporter}");
+        Some(self.reports.get(importer)?.check_object(at, (&subject, importer), obstacle))
     }
 
     /// Set only if every replica, in every cluster that could have the object, knows that it does not exist.
@@ -190,8 +298,8 @@ impl RolloutFacts {
             }
         }
         let check = |(cluster, services): (&ClusterName, Vec<&String>)| {
-            let obstacle = |replica: &ReplicaRollout| {
-                let of_service = |service: &&String| match replica.objects[at]
+            let obstacle = |entry: &ObjectRollout| {
+                let of_service = |service: &&String| match entry
                     .received
                     .iter()
                     .find(|received| received.service == **service)
@@ -204,11 +312,7 @@ impl RolloutFacts {
                 };
                 services.iter().filter_map(of_service).max_by_key(|obstacle| obstacle.state)
             };
-            Some(
-                self.reports
-                    .get(cluster)?
-                    .check((subject, cluster), obstacle, |replica| &replica.objects[at].lagging),
-            )
+            Some(self.reports.get(cluster)?.check_object(at, (subject, cluster), obstacle))
         };
         services.into_iter().filter_map(check).collect()
     }
