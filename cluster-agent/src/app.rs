@@ -5,6 +5,8 @@
 //! 3. Create the subsystems. Each owns its channels, and returns a handle with which the others read them.
 //! 4. Start the subsystems' tasks, and open the API for proxies last.
 //! 5. On shutdown, cancel all tasks together. The Lease is released only after the tasks that write under it have ended.
+//!
+//! Invariant: an agent that has joined starts on a full disk, and serves what it has saved.
 
 mod agent;
 mod bootstrap;
@@ -20,6 +22,7 @@ mod roots;
 mod shutdown;
 mod sinks;
 mod source;
+mod state_disk;
 mod tasks;
 mod uplink;
 
@@ -108,10 +111,10 @@ async fn serve(agent: &Agent, resources: StartupResources, admin: &AdminState) -
     };
     let reporter = handles.status_reporter(agent);
     admin.set_running(RunningAdminState { reporter: reporter.clone(), metrics: handles.metrics.clone() });
-    agent.save_serving_info(advertised, &platform)?;
+    state_disk::start(agent, handles, &platform, advertised)?;
 
     let import_addresses = sinks.import_addresses(agent, &platform)?;
-    election.start(agent, &platform)?;
+    election.start(agent, &platform);
     config.start(agent, handles, import_addresses);
     roots::start_expiry_monitor(agent, handles, &platform);
     source.start_config_history(agent, handles);

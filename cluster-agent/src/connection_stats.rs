@@ -31,8 +31,8 @@ use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
-    CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport, SidecarFault,
-    UndeclaredHttpPort, truncate_text,
+    AgentDisk, CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport,
+    SidecarFault, UndeclaredHttpPort, truncate_text,
 };
 use sealane_core::name::{Namespace, NetworkName, PodKey, ServiceKey};
 use sealane_proto::Wire;
@@ -75,6 +75,7 @@ pub struct ProxyStatsCollector {
     access_findings: watch::Sender<Vec<ConfigFinding>>,
     ingress_findings: watch::Sender<Vec<ConfigFinding>>,
     foreign_reports: watch::Sender<Vec<ForeignReport>>,
+    agent_disk: watch::Sender<Option<AgentDisk>>,
     undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
 
@@ -171,6 +172,15 @@ impl ProxyStatsCollector {
     /// Sets the reports on foreign meshes. A change is reported soon.
     pub(crate) fn set_foreign_reports(&self, reports: Vec<ForeignReport>) {
         if watch_ext::send_if_changed(&self.foreign_reports, reports) {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Sets the state of this replica's disk. It is reported soon when writes begin or cease to fail.
+    pub(crate) fn set_agent_disk(&self, disk: AgentDisk) {
+        let is_failing = disk.write_error.is_some();
+        let previous = self.agent_disk.send_replace(Some(disk));
+        if previous.is_some_and(|disk| disk.write_error.is_some()) != is_failing {
             self.urgent_changes.send_modify(|count| *count += 1);
         }
     }
@@ -320,6 +330,7 @@ impl SummarySources {
                 } else {
                     Vec::new()
                 },
+                agent_disk: self.connection_stats.agent_disk.borrow().clone(),
                 agent_errors: session_error.filter(|_| is_leader).map(truncate_text).into_iter().collect(),
             },
             now,

@@ -5,11 +5,13 @@ use crate::export_stream::{
     stop_and_freeze_both, wait_for_progress,
 };
 use anyhow::{Context, Result, ensure};
+use hickory_proto::rr::RecordType;
 use sealane_api::LeaseState;
-use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, http, inspect, wait};
 use sealane_lab::faults::power::{self, BrokenFsync, UnsyncedDataLoss, environment};
 use sealane_lab::faults::shim::in_lab_with;
-use sealane_lab::{WAIT_TIMEOUT, in_lab};
+use sealane_lab::fixtures::dns;
+use sealane_lab::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::path::{Path, PathBuf};
 
 /// Server flags with small snapshot and segment limits, so that a short test sees snapshots, compaction and many log
@@ -309,10 +311,63 @@ impl SingleServerFixture {
     }
 }
 
-/// The environment variables for a server whose disk is full while the file `flag` exists.
+/// The environment variables for a process whose disk is full while the file `flag` exists.
 fn full_while(library: &Path, flag: &Path) -> Vec<(String, String)> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     vec![("LD_PRELOAD".to_owned(), text(library)), ("SEALANE_FULL".to_owned(), text(flag))]
+}
+
+/// Waits until `sealane status` warns of the disk of east's agent, or no longer does.
+async fn wait_for_agent_disk_full(federation: &LocalFederation, full: bool) -> Result<()> {
+    wait::until_ok("`sealane status` knows the agent's disk", WAIT_TIMEOUT, async || {
+        let status = federation.sealane(&["status"]).await?;
+        ensure!(status.contains("cluster east: agent-disk-full") == full, "{status}");
+        Ok(())
+    })
+    .await
+}
+
+#[test]
+fn an_agent_starts_on_a_full_disk_and_status_warns_of_it() {
+    in_lab_with("full", "an_agent_starts_on_a_full_disk", async |lab, library| {
+        let (flag, mut east) = (lab.path().join("full"), dns::site_with_dns(lab, "east", 1));
+        east.environment = full_while(library, &flag);
+        let mut pair = ClusterPair::with(lab, 1, east, LabClusterSpec::new("west", 3)).await?;
+        let resolve = async || dns::query(dns::server(lab, 1), "echo.shop.svc", RecordType::A).await;
+        let answer = wait::until_ok("the import has a name, and is on disk", WAIT_TIMEOUT, async || {
+            let (answer, status) = (resolve().await?, inspect::agent(pair.east.agent_admin()).await?);
+            let view = &status["view"];
+            ensure!(answer.1.len() == 1 && view["kept_revision"] == view["revision"], "{answer:?} {view}");
+            Ok(answer)
+        })
+        .await?;
+
+        // The missing certificate and the new address each need a write at the start.
+        pair.east.kill_agent();
+        std::fs::write(&flag, "")?;
+        std::fs::remove_file(pair.east.state().join("ca/root.pem"))?;
+        let advertised = format!("localhost:{}", pair.east.agent_listen().port());
+        let (options, admin) = (["--advertise", &advertised], pair.east.agent_admin());
+        let is_ready = async || Ok(http::get(admin, "/readyz").await?.status == 200);
+        // The harness waits for a line in the log, which is on the full disk too.
+        tokio::select! {
+            started = pair.east.restart_agent_with(&options) => started?,
+            ready = wait::until_true("the agent is ready", WAIT_TIMEOUT, is_ready) => ready.map(drop)?,
+        }
+        wait::until_true(
+            "the name resolves as before",
+            WAIT_TIMEOUT,
+            async || Ok(resolve().await? == answer),
+        )
+        .await?;
+        wait_for_agent_disk_full(&pair.federation, true).await?;
+
+        std::fs::remove_file(&flag)?;
+        wait_for_agent_disk_full(&pair.federation, false).await?;
+        let serving = std::fs::read_to_string(pair.east.state().join("serving.json"))?;
+        ensure!(serving.contains(&advertised), "{serving}");
+        Ok(())
+    });
 }
 
 /// Waits until a server reports a full disk, or no longer does and has a leader.

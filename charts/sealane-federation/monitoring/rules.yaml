@@ -152,6 +152,28 @@ groups:
           description: >-
             Certificates may be refused there. `sealane status` names the clusters, and the next step.
           runbook_url: docs/troubleshoot/problems.md#agent-clock-wrong
+      - alert: SealaneAgentDiskFull
+        expr: >-
+          max(sealane_federation_problems{code="agent-disk-full"}) > 0
+        for: 5m
+        labels: {severity: warning, code: agent-disk-full}
+        annotations:
+          summary: >-
+            The agents of {{ $value }} clusters cannot write to their disks
+          description: >-
+            Calls go on, but these agents save no changes. `sealane status` names the clusters, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#agent-disk-full
+      - alert: SealaneAgentDiskLow
+        expr: >-
+          max(sealane_federation_problems{code="agent-disk-low"}) > 0
+        for: 5m
+        labels: {severity: warning, code: agent-disk-low}
+        annotations:
+          summary: >-
+            The agents of {{ $value }} clusters have little disk space left
+          description: >-
+            Once a disk is full, its agent saves no changes. `sealane status` names the clusters, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#agent-disk-low
       - alert: SealaneViewsOutdated
         expr: >-
           max(sealane_federation_problems{code="view-outdated"}) > 0

@@ -130,7 +130,7 @@ impl ClusterCa {
             let ca = ClusterCa::new(CaRoots::from_json(&text)?, domain)?;
             // Mirror the root to the separate certificate and key files: older versions read only those, and the last
             // rotation may not have reached them.
-            state.mirror_root(&ca.root_pem(), &ca.key_pem())?;
+            repair_root_files(state, &ca.root_pem(), &ca.key_pem())?;
             return Ok(ca);
         }
         let (key, certificate) = (state.ca_key(), state.ca_certificate());
@@ -145,10 +145,10 @@ impl ClusterCa {
                 return Err(CaError::KeyLost(key));
             }
             let found = load(serving.root.as_bytes())?;
-            state.mirror_root(&found.chain_pem(), &found.key().to_pem())?;
+            repair_root_files(state, &found.chain_pem(), &found.key().to_pem())?;
             tracing::warn!(
                 path = %certificate.display(),
-                "the root certificate file was missing: rewrote it"
+                "the root certificate file was missing: using the copy in serving.json"
             );
             CaRoots::from_authority(found)
         } else {
@@ -330,6 +330,17 @@ fn leaf(spiffe_id: SpiffeId, ttl: Duration) -> LeafParams {
         cluster_id: None,
         validity: Validity::starting(clock::now(), ttl),
         dns_sans: Vec::new(),
+    }
+}
+
+/// Rewrites `ca/root.key` and `ca/root.pem` from a root that is stored elsewhere, so a full disk can leave that to the next start.
+fn repair_root_files(state: &StateDir, certificate: &str, key: &str) -> Result<(), FileError> {
+    match state.mirror_root(certificate, key) {
+        Err(error) if error.is_disk_full() => {
+            tracing::warn!(%error, "cannot update ca/root.pem and ca/root.key: the next start tries again");
+            Ok(())
+        }
+        mirrored => mirrored,
     }
 }
 

@@ -1,7 +1,6 @@
 //! What all subsystems share and no task changes: the arguments, the agent's identity, and the task supervisor.
 
 use super::bootstrap::AgentEnrollment;
-use super::platform::AgentPlatform;
 use super::shutdown::AgentShutdown;
 use super::tasks::TaskSupervisor;
 use crate::args::RunArgs;
@@ -10,7 +9,7 @@ use sealane_agent_identity::ca::ClusterCa;
 use sealane_agent_identity::enroll::{self, JoinTokenSource};
 use sealane_agent_identity::federation_client::FederationClient;
 use sealane_agent_identity::key_store::{AgentCredentials, AgentKeyStore};
-use sealane_agent_identity::state_dir::{ServingInfo, StateDir};
+use sealane_agent_identity::state_dir::StateDir;
 use sealane_agent_model::catalog::LocalCluster;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
@@ -89,20 +88,6 @@ impl Agent {
             shutdown_requested: shutdown.requested,
             stop: shutdown.stop,
         })
-    }
-
-    /// Saves what `workload-token` needs to know about this agent. Proxies dial it at `advertised`.
-    pub(super) fn save_serving_info(
-        &self,
-        advertised: String,
-        platform: &AgentPlatform,
-    ) -> anyhow::Result<()> {
-        Ok(self.state.set_serving(&ServingInfo {
-            agent: vec![advertised],
-            trust_domain: self.own.trust_domain.to_string(),
-            root: self.ca.root_pem(),
-            api_server: platform.api_server()?,
-        })?)
     }
 
     /// The address at which proxies in pods reach the agents, as HOST:PORT.

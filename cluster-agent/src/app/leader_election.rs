@@ -4,7 +4,6 @@ mod lease_holder;
 
 use super::agent::Agent;
 use super::platform::AgentPlatform;
-use sealane_agent_identity::state_dir::StateError;
 use sealane_agent_k8s::leader_election::{
     LeaderElector, Leadership, LeaseStatus, ReplicaRole, run_leader_election,
 };
@@ -35,11 +34,11 @@ impl LeaderElection {
     }
 
     /// Joins the election. The role's channel closes when the election ends.
-    pub(super) fn start(self, agent: &Agent, platform: &AgentPlatform) -> Result<(), StateError> {
-        let AgentPlatform::Kubernetes { client, args, restored } = platform else { return Ok(()) };
+    pub(super) fn start(self, agent: &Agent, platform: &AgentPlatform) {
+        let AgentPlatform::Kubernetes { client, args, restored } = platform else { return };
         let elector = LeaderElector {
             // The Lease holder name is unique per process: a force-deleted pod may still run on an unreachable node.
-            name: lease_holder::take(&agent.state, &args.replica)?,
+            name: lease_holder::take(&agent.state, &args.replica),
             role: self.role,
             status: self.lease,
             writers: agent.writers.clone(),
@@ -51,6 +50,5 @@ impl LeaderElection {
             elector,
             agent.stop.clone(),
         ));
-        Ok(())
     }
 }

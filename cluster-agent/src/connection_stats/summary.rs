@@ -9,7 +9,7 @@ use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
-    ClusterHealthSummary, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault, TrafficStats,
+    AgentDisk, ClusterHealthSummary, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault, TrafficStats,
     UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
@@ -21,6 +21,7 @@ use std::cmp::Reverse;
 /// The bytes of a summary that are reserved for the traffic totals, the agent's error, the version and the counts.
 const RESERVED_BYTES: usize = 1_500;
 /// The byte budget of each section of a summary. Unused bytes go to later sections.
+const MAX_AGENT_DISK_BYTES: usize = 2 * 1024;
 const MAX_UNHEALTHY_PROXIES_BYTES: usize = 16 * 1024;
 const MAX_FAILURES_BYTES: usize = 20 * 1024;
 const MAX_UNREAD_BYTES: usize = 8 * 1024;
@@ -67,6 +68,8 @@ pub struct SummaryExtras {
     pub routing_objects: Vec<RoutingObjectSummary>,
     /// The agent's own lasting errors; at most one.
     pub agent_errors: Vec<String>,
+    /// This replica's disk; `None` before its first check.
+    pub agent_disk: Option<AgentDisk>,
     /// The reports on foreign meshes, the most important first.
     pub foreign: Vec<ForeignReport>,
     /// The connections that left the cluster.
@@ -88,6 +91,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         route_coverage,
         routing_objects,
         agent_errors,
+        agent_disk,
         foreign,
         outside,
     } = extras;
@@ -106,6 +110,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
 
     let ranges: usize = pod_ranges.iter().map(|range| range.to_string().len() + ENTRY_OVERHEAD_BYTES).sum();
     let mut left = MAX_SUMMARY_BYTES - RESERVED_BYTES - ranges;
+    let (agent_disks, _) = take_within_budget(&mut left, MAX_AGENT_DISK_BYTES, Vec::from_iter(agent_disk));
     let (mut proxies, _) = take_within_budget(&mut left, MAX_UNHEALTHY_PROXIES_BYTES, unhealthy);
     let (failures, _) = take_within_budget(&mut left, MAX_FAILURES_BYTES, failures);
     let (invalid_objects, _) = take_within_budget(&mut left, MAX_UNREAD_BYTES, invalid_objects);
@@ -149,6 +154,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         connection_dependencies: window.dependencies.summary(now),
         outside: Some(outside),
         agent_errors,
+        agent_disks,
         foreign,
     }
 }

@@ -191,6 +191,11 @@ fn summary_prioritizes_problems_and_totals_the_rest() {
     let besides = SummaryExtras {
         routing_objects: Vec::new(),
         agent_errors: vec!["x".repeat(500)],
+        agent_disk: Some(AgentDisk {
+            replica: "x".repeat(500),
+            write_error: Some("x".repeat(500)),
+            ..AgentDisk::default()
+        }),
         clock: Millis(1),
         unread,
         unknown: unknown.collect(),
@@ -206,7 +211,7 @@ fn summary_prioritizes_problems_and_totals_the_rest() {
     assert_eq!(well + usize::try_from(summary.more_proxies).unwrap(), 500);
     assert!(summary.proxies.iter().any(|proxy| proxy.role == ProxyRole::Gateway), "it is named first");
     assert_eq!(summary.unknown_services[0].count, 299, "the most wanted first");
-    assert_eq!(summary.pod_ranges.len(), 64);
+    assert_eq!((summary.pod_ranges.len(), summary.agent_disks.len()), (64, 1));
     let connections = summary.traffic.iter().map(|traffic| traffic.connections);
     assert_eq!(connections.sum::<u64>(), (1..=400).sum::<u64>(), "nothing is missing in the sums");
     assert_eq!(summary.traffic.last().unwrap().service, None);

@@ -2,7 +2,7 @@
 
 use super::merge::{ReplicaSummary, merge};
 use super::peer_cache::{self, PeerSummaryCache};
-use super::server_health::{self, DiskSpace, clock_offset_ms};
+use super::server_health::{self, clock_offset_ms};
 use super::{COLLECT_CACHE_TTL, COLLECT_TIMEOUT, CollectedObservations, SummaryService};
 use crate::lease::LastAgentContact;
 use crate::replication::writer::clock::median_time;
@@ -17,6 +17,7 @@ use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::collected::Kind;
 use sealane_proto::servers::v1::servers_client::ServersClient;
 use sealane_proto::{Wire, service_errors};
+use sealane_runtime::disk::DiskSpace;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

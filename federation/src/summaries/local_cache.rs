@@ -215,6 +215,13 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
             .map(|one| size_of_val(one) + NAME_OVERHEAD_BYTES + one.message.len())
             .sum::<usize>()
         + summary.version.len()
+        + summary
+            .agent_disks
+            .iter()
+            .map(|disk| {
+                size_of_val(disk) + disk.replica.len() + disk.write_error.as_ref().map_or(0, String::len)
+            })
+            .sum::<usize>()
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
         + summary
             .config_findings

@@ -10,7 +10,7 @@ use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RECENT_WINDOW_MS, RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
-    CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
+    AgentDisk, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
     SidecarFault, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -73,6 +73,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
             .flat_map(|piece| piece.summary.connection_dependencies.clone())
             .collect(),
         agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
+        agent_disks: agent_disks(&pieces),
         foreign: foreign(&pieces),
         more_foreign: pieces.iter().map(|piece| piece.summary.more_foreign).max().unwrap_or(0),
         now: newest.summary.now,
@@ -82,6 +83,14 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         ..merged.into_summary()
     };
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
+}
+
+/// A restarted replica has two summaries for a while, and the newer one counts. `pieces` are sorted by age.
+fn agent_disks(pieces: &[ReplicaSummary]) -> Vec<AgentDisk> {
+    let mut all: Vec<&AgentDisk> = pieces.iter().flat_map(|piece| &piece.summary.agent_disks).collect();
+    all.sort_by_key(|disk| &disk.replica);
+    all.dedup_by_key(|disk| &disk.replica);
+    all.into_iter().cloned().collect()
 }
 
 /// A proxy connects to one replica, so a Gateway has none only if every replica reports that.

@@ -6,6 +6,7 @@ use sealane_core::time::Millis;
 use sealane_diagnostics::problem::{ClientRefusal, ServerHealthReport, ServerLoad};
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;
+use sealane_runtime::disk::DiskSpace;
 use sealane_trust::clock;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,15 +92,6 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> ServerHealthReport {
     }
 }
 
-/// Disk space in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct DiskSpace {
-    /// The space available to this process.
-    free: u64,
-    /// The total size of the file system, in bytes.
-    size: u64,
-}
-
 /// Polls the usage of the log's disk, on one thread at a time.
 #[derive(Debug, Clone)]
 pub(super) struct DiskMonitor(Arc<DiskMonitorState>);
@@ -135,12 +127,8 @@ impl DiskMonitor {
 
 impl DiskMonitorState {
     fn poll(&self) {
-        match rustix::fs::statvfs(&self.path) {
-            Ok(found) => {
-                let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-                let space = DiskSpace { free: bytes(found.f_bavail), size: bytes(found.f_blocks) };
-                *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
-            }
+        match DiskSpace::of(&self.path) {
+            Ok(space) => *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space,
             Err(error) => {
                 tracing::warn!(path = %self.path.display(), %error, "cannot read the disk usage");
             }

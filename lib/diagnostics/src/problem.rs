@@ -2,6 +2,7 @@
 //!
 //! Invariant: one cause yields one problem. When a cluster is cut off, its services are not reported one by one.
 
+mod agent_disks;
 mod applications;
 mod calls;
 mod certificates;
@@ -225,6 +226,10 @@ codes! {
     AgentSilent = "agent-silent",
     /// An agent's clock is more than ten seconds off.
     AgentClockWrong = "agent-clock-wrong",
+    /// An agent cannot write to its state directory.
+    AgentDiskFull = "agent-disk-full",
+    /// An agent's disk has less than 10 % and less than 256 MiB free.
+    AgentDiskLow = "agent-disk-low",
     /// A second agent runs with a cluster's identity, and is refused.
     AgentDuplicate = "agent-duplicate",
     /// An agent cannot apply its view, or has an outdated one.

@@ -12,6 +12,7 @@
 //! - `backoff`, `hedge`, `rate_limit`, `eviction`: the shared backoff, hedged attempts (ADR 24), rate limiters, and the
 //!   eviction order of connection limiters.
 //! - `file`, `key_file`, `write_throttle`: atomic file writes, private key files, and the limit on time spent writing.
+//! - `disk`: the free space of a disk, and whether it accepts writes.
 //! - `aligned_timer`: periodic timers that fire together in all processes of a machine, so that an idle process wakes up
 //!   less often.
 //! - `descriptor_channel`, `process`: messages with file descriptors between two processes; the limit of open files.
@@ -24,6 +25,7 @@ pub mod aligned_timer;
 pub mod backoff;
 pub mod bundle_endpoint;
 pub mod descriptor_channel;
+pub mod disk;
 pub mod dns;
 pub mod egress;
 pub mod env;

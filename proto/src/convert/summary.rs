@@ -10,9 +10,10 @@ use sealane_core::diagnostics::dependencies::{ConnectionDependency, MAX_CONNECTI
 use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
-    CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
-    MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyFault, ProxyFaultKind, ProxyRole, ProxyStatsReport,
-    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
+    AgentDisk, CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary,
+    ConnectionSide, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyFault, ProxyFaultKind, ProxyRole,
+    ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort,
+    UnknownServiceLookup,
 };
 use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
@@ -85,6 +86,7 @@ impl Wire for ClusterHealthSummary {
             connection_dependencies: to_list(&self.connection_dependencies),
             outside: self.outside.as_ref().map(Wire::to_wire),
             agent_errors: self.agent_errors.clone(),
+            agent_disks: to_list(&self.agent_disks),
             foreign: to_list(&self.foreign),
             route_coverage: self
                 .route_coverage
@@ -108,6 +110,7 @@ impl Wire for ClusterHealthSummary {
             wire::ForeignKind::try_from(report.kind).is_ok()
                 && wire::ForeignHealth::try_from(report.health).is_ok()
         });
+        check_max_len(&m.agent_disks, MAX_LIST_ENTRIES, "agent_disks")?;
         check_max_len(&m.foreign, MAX_LIST_ENTRIES, "foreign")?;
         check_max_len(&m.proxies, MAX_LIST_ENTRIES, "proxies")?;
         check_max_len(&m.failures, MAX_LIST_ENTRIES, "failures")?;
@@ -138,12 +141,31 @@ impl Wire for ClusterHealthSummary {
             recent_requests,
             outside,
             connection_dependencies: list(dependencies, "connection_dependencies")?,
+            agent_disks: list(m.agent_disks, "agent_disks")?,
             agent_errors: m
                 .agent_errors
                 .into_iter()
                 .map(|error| text(error, "agent_errors"))
                 .collect::<Result<_, _>>()?,
             route_coverage: m.route_coverage.map(|all| list(all.services, "route_coverage")).transpose()?,
+        })
+    }
+}
+
+impl Wire for AgentDisk {
+    type Message = wire::AgentDisk;
+
+    fn to_wire(&self) -> wire::AgentDisk {
+        let AgentDisk { replica, free_bytes, size_bytes, write_error } = self.clone();
+        wire::AgentDisk { replica, free_bytes, size_bytes, write_error }
+    }
+
+    fn from_wire(m: wire::AgentDisk) -> Result<Self, InvalidMessage> {
+        Ok(AgentDisk {
+            replica: text(m.replica, "replica")?,
+            free_bytes: m.free_bytes,
+            size_bytes: m.size_bytes,
+            write_error: m.write_error.map(|error| text(error, "write_error")).transpose()?,
         })
     }
 }

@@ -18,12 +18,12 @@ use sealane_core::diagnostics::requests::{
     RequestEdge, RequestOutcome, RequestSummary, ResponseStatus,
 };
 use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
+use sealane_core::diagnostics::summary::{AgentDisk, ProxyFault, ProxyFaultKind};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
     ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats,
     UndeclaredHttpPort, UnknownServiceLookup,
 };
-use sealane_core::diagnostics::summary::{ProxyFault, ProxyFaultKind};
 use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
 
@@ -165,6 +165,17 @@ fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
     (text(), select(kinds), text()).prop_map(|(pod, kind, reason)| SidecarFault { pod, kind, reason })
 }
 
+fn agent_disk() -> impl Strategy<Value = AgentDisk> {
+    (text(), any::<u64>(), any::<u64>(), proptest::option::of(text())).prop_map(
+        |(replica, free_bytes, size_bytes, write_error)| AgentDisk {
+            replica,
+            free_bytes,
+            size_bytes,
+            write_error,
+        },
+    )
+}
+
 fn undeclared_http() -> impl Strategy<Value = UndeclaredHttpPort> {
     (service(), 1..=u16::MAX, any::<(bool, bool)>())
         .prop_map(|(service, port, (http2, local))| UndeclaredHttpPort { service, port, http2, local })
@@ -293,7 +304,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
         vec(sidecar_fault(), 0..3),
         vec(undeclared_http(), 0..3),
         proptest::option::of(vec(route_coverage(), 0..3)),
-        (requests(), vec(text(), 0..2), vec(foreign_report(), 0..3)),
+        (requests(), vec(text(), 0..2), vec(foreign_report(), 0..3), vec(agent_disk(), 0..3)),
     )
         .prop_map(
             |(
@@ -305,13 +316,14 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 sidecar_faults,
                 undeclared_http,
                 route_coverage,
-                (requests, agent_errors, foreign),
+                (requests, agent_errors, foreign, agent_disks),
             )| ClusterHealthSummary {
                 recent_requests: (more_proxies % 2 == 0).then(|| requests.clone()),
                 connection_dependencies: dependencies_of(&requests),
                 outside: (more_proxies % 3 != 0).then(|| outside_of(&requests)),
                 requests,
                 agent_errors,
+                agent_disks,
                 foreign,
                 now,
                 version,

@@ -12,7 +12,7 @@ use crate::ca::rotation_plan::{
 };
 use crate::ca::{CaError, CaRoots, ClusterCa, ExternalCaDir, ProxyAuthenticator, RotationRequest};
 use crate::key_store::{AgentKeyStore, AgentKeyStoreError};
-use crate::state_dir::StateDir;
+use crate::state_dir::{ServingInfo, StateDir, StateError};
 use crate::workload::PodAttestor;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::proxy_config::ProxyStatus;
@@ -302,14 +302,19 @@ impl RootRotator {
         }
         let (issued, key) = self.ca.issue_own(self.svid_ttl)?;
         self.serving.replace(issued.chain, &key).map_err(CaError::from)?;
-        if let Some(mut serving) = self.state.serving()? {
-            serving.root = self.ca.root_pem();
-            self.state.set_serving(&serving)?;
+        // A full disk must not keep proxies of a distrusted root connected. The agent's disk monitor retries this write.
+        if let Err(error) = self.save_serving_root() {
+            tracing::warn!(%error, "cannot save the new root certificate in serving.json yet");
         }
         if is_dropped {
             self.authenticator.disconnect_all().await;
         }
         Ok(())
+    }
+
+    fn save_serving_root(&self) -> Result<(), StateError> {
+        let Some(serving) = self.state.serving()? else { return Ok(()) };
+        self.state.set_serving(&ServingInfo { root: self.ca.root_pem(), ..serving })
     }
 
     fn publish_status(

@@ -5,6 +5,7 @@
 use super::diff::{FileAction, diff};
 use super::transitions::ConditionHistory;
 use super::{MANAGED_FILE_HEADER, OUTPUT_FOLDERS, OutputFiles};
+use sealane_runtime::disk;
 use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file::FileLock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +61,11 @@ impl OutputWriter {
         };
         for folder in OUTPUT_FOLDERS {
             let folder_path = out.join(folder);
-            fs::create_dir_all(&folder_path).map_err(failed("make", &folder_path))?;
+            match fs::create_dir_all(&folder_path) {
+                // The first file that fits on the disk creates its folder.
+                Err(error) if disk::is_full(&error) => continue,
+                created => created.map_err(failed("make", &folder_path))?,
+            }
             for entry in fs::read_dir(&folder_path).map_err(failed("list", &folder_path))? {
                 let entry = entry.map_err(failed("list", &folder_path))?;
                 writer.scan_file(folder, &entry.path())?;

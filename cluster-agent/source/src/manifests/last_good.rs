@@ -5,7 +5,7 @@ use super::MAX_MANIFEST_BYTES;
 use super::documents::without_keys;
 use super::scan::list;
 use sealane_runtime::error_text::describe_io_error;
-use sealane_runtime::file;
+use sealane_runtime::{disk, file};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{DirBuilder, OpenOptions};
@@ -29,7 +29,11 @@ impl ManifestBackups {
     /// # Errors
     /// Fails if the directory cannot be created or listed.
     pub(super) fn open(directory: PathBuf) -> io::Result<(Self, BTreeSet<String>)> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        match DirBuilder::new().recursive(true).mode(0o700).create(&directory) {
+            // The first backup that fits on the disk creates the directory.
+            Err(error) if disk::is_full(&error) => return Ok((ManifestBackups(directory), BTreeSet::new())),
+            created => created?,
+        }
         // List the backups without the `MAX_FOLDERS` limit: both old and new folders have backups, so there may be more.
         let names = list(&directory, Some(usize::MAX))?.names;
         Ok((ManifestBackups(directory), names))

@@ -4,7 +4,7 @@
 //! directory's lock knows that all earlier holders are dead, with their connections. This holds only within one boot of one
 //! kernel: entries from another machine prove nothing.
 
-use sealane_agent_identity::state_dir::{StateDir, StateError, read_json, write_json};
+use sealane_agent_identity::state_dir::{StateDir, read_json, write_json};
 use sealane_agent_k8s::leader_election::HolderIdentity;
 use serde::{Deserialize, Serialize};
 
@@ -22,10 +22,7 @@ struct ProcessHistory {
 }
 
 /// Generates and records a Lease holder name for this process, which must hold the state directory's lock.
-///
-/// # Errors
-/// Fails if the directory cannot be written.
-pub(super) fn take(state: &StateDir, replica: &str) -> Result<HolderIdentity, StateError> {
+pub(super) fn take(state: &StateDir, replica: &str) -> HolderIdentity {
     let boot = std::fs::read_to_string(BOOT_ID_PATH).map(|boot| boot.trim().to_owned()).unwrap_or_default();
     // Ignore an unreadable record of earlier agent processes: it is rewritten, and no earlier Lease holder counts as dead.
     let stored = read_json(&state.processes_path()).ok().flatten();
@@ -35,8 +32,10 @@ pub(super) fn take(state: &StateDir, replica: &str) -> Result<HolderIdentity, St
     };
     let mut names = name.dead_predecessors.clone();
     names.push(name.own.clone());
-    write_json(&state.processes_path(), &ProcessHistory { boot, names: last(names) })?;
-    Ok(name)
+    if let Err(error) = write_json(&state.processes_path(), &ProcessHistory { boot, names: last(names) }) {
+        tracing::warn!(%error, "cannot save the Lease holder name: if this process is killed, the next one waits for the Lease to expire");
+    }
+    name
 }
 
 /// The stored processes that are certainly dead: those of the current boot.
@@ -74,12 +73,19 @@ mod tests {
     }
 
     #[test]
+    fn a_process_gets_a_name_although_it_cannot_be_saved() {
+        let directory = tempfile::tempdir().unwrap();
+        let name = take(&StateDir::at(&directory.path().join("missing")), "agent-0");
+        assert!(name.own.starts_with("agent-0_") && name.dead_predecessors.is_empty());
+    }
+
+    #[test]
     fn each_process_has_unique_name_and_knows_its_predecessors() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
-        let first = take(&state, "agent-0").unwrap();
-        let second = take(&state, "agent-0").unwrap();
-        let third = take(&state, "agent-0").unwrap();
+        let first = take(&state, "agent-0");
+        let second = take(&state, "agent-0");
+        let third = take(&state, "agent-0");
         assert!(first.own.starts_with("agent-0_") && first.own != second.own);
         assert!(first.dead_predecessors.is_empty());
         assert_eq!(third.dead_predecessors, [first.own, second.own]);

@@ -97,10 +97,25 @@ pub struct ClusterHealthSummary {
     pub outside: Option<OutsideTraffic>,
     /// The agent's own lasting errors.
     pub agent_errors: Vec<String>,
+    /// The disk of each agent replica. Empty if the agent is too old to report it.
+    pub agent_disks: Vec<AgentDisk>,
     /// The objects that concern foreign meshes.
     pub foreign: Vec<ForeignReport>,
     /// The number of such objects that did not fit.
     pub more_foreign: u32,
+}
+
+/// The disk with the state directory of one agent replica.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AgentDisk {
+    /// The replica's name; empty outside Kubernetes.
+    pub replica: String,
+    /// The space available to the agent, in bytes.
+    pub free_bytes: u64,
+    /// The size of the file system in bytes; 0 if it is unknown.
+    pub size_bytes: u64,
+    /// Why the agent cannot write to the directory; `None` while it can.
+    pub write_error: Option<String>,
 }
 
 /// A port of a Service or an import that declares no protocol, but receives HTTP.

@@ -9,8 +9,8 @@ use super::exports::ExportSurvey;
 use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
-    applications, certificates, clusters, config, egress, exports, foreign, gateways, imports, manifests,
-    networks, refused_clients, refused_failovers, root_causes, servers, sidecars, undeclared_http,
+    agent_disks, applications, certificates, clusters, config, egress, exports, foreign, gateways, imports,
+    manifests, networks, refused_clients, refused_failovers, root_causes, servers, sidecars, undeclared_http,
     unexplained_calls,
 };
 use sealane_core::time::Millis;
@@ -44,6 +44,7 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     problems.extend(foreign);
     let mut problems = requests.merge(&context, &calls, problems);
     problems.extend(egress::find(&mut context));
+    problems.extend(agent_disks::find(&context));
     problems.extend(undeclared_http::find(&context));
     problems.extend(refused_clients::find(&context, &problems));
     problems.extend(refused_failovers::find(&context, &problems));

@@ -1,5 +1,6 @@
 //! Tests of problem diagnosis. Every failure yields one problem that names the component and the cause.
 
+mod agent_disks;
 mod arbitrary;
 mod causes;
 mod chains;

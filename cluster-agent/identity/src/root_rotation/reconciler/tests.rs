@@ -3,7 +3,6 @@ mod renewal;
 use super::*;
 use crate::ca::external::tests::{company, intermediate_of, write};
 use crate::root_rotation::command::{progress, rotate};
-use crate::state_dir::ServingInfo;
 use sealane_agent_model::proxy_config::testing::{held, name, peer};
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::name::TrustDomain;
@@ -107,6 +106,18 @@ async fn interrupted_rotation_resumes_and_ends_when_all_have_new_root() {
     assert_eq!(agent.published(), 1);
     let report = agent.poll(&[]).await;
     assert_eq!((report.former_trusted, report.waits), (false, None));
+}
+
+#[tokio::test]
+async fn emergency_rotation_completes_although_serving_json_cannot_be_updated() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = RotatorFixture::start(directory.path(), false);
+    let before = agent.rotator.ca.root_pem();
+    std::fs::write(directory.path().join("serving.json"), "{").unwrap();
+    let request = RotationRequest { id: "1".to_owned(), now: true };
+    agent.rotator.key_store.request_rotation(&request).await.unwrap();
+    agent.rotator.reconcile().await.unwrap();
+    assert_ne!(agent.rotator.ca.root_pem(), before);
 }
 
 #[tokio::test]
