@@ -14,8 +14,9 @@ use crate::shared_map;
 use crate::status_entries::ConditionStamp;
 use sealane_agent_ingress::inputs::CONTROLLER_NAME as INGRESS_CONTROLLER;
 use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::diagnostics::report::ReportText;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
-use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
+use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::text::name_list;
 use sealane_core::time::Millis;
@@ -260,7 +261,7 @@ impl RouteStatuses {
 
     /// The failed conditions of own and received objects, for the agent's `/status` and for servers that do not read findings.
     #[must_use]
-    pub fn problems(&self) -> Vec<InvalidObjectReport> {
+    pub fn problems(&self) -> Vec<ReportText> {
         let own =
             self.tables.objects().all().map(|object| (object.meta.key.to_string(), self.problems_of(object)));
         let received = self.tables.parents.iter().filter_map(|(parent, routes)| {
@@ -269,7 +270,7 @@ impl RouteStatuses {
             let subject = format!("the routes of {} for {parent}", received.sender);
             Some((subject, received.problems.iter().cloned().chain(outdated).collect()))
         });
-        let report = |(subject, problems): (String, Vec<String>)| InvalidObjectReport {
+        let report = |(subject, problems): (String, Vec<String>)| ReportText {
             is_superseded: true,
             subject: truncate_text(&subject),
             why: truncate_text(&problems.join("; ")),

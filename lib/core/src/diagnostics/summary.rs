@@ -4,7 +4,6 @@
 mod counters;
 mod metrics;
 
-pub use super::report::ReportText as InvalidObjectReport;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
