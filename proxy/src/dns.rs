@@ -23,6 +23,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -48,6 +49,8 @@ pub(crate) struct Resolver {
     mark: Option<u32>,
     cache: DnsCache,
     known: Arc<KnownAddresses>,
+    /// Whether the proxy has seen a response to one of the pod's own queries.
+    has_captured: AtomicBool,
 }
 
 impl Resolver {
@@ -99,6 +102,7 @@ impl Resolver {
             mark,
             cache,
             known,
+            has_captured: AtomicBool::new(false),
         }
     }
 
@@ -128,10 +132,23 @@ impl Resolver {
 
     /// The known names of an address: those of the hosts file, and then the most recently answered first.
     pub(crate) fn names_of(&self, address: IpAddr) -> Vec<HostName> {
-        let address = address.to_canonical();
+        let mut names = self.listed_names(address);
+        names.extend(self.known.names_of(address.to_canonical()).iter().map(|known| known.name.clone()));
+        names
+    }
+
+    /// The names by which the pod may have found an address. Unless its queries are captured, all answers are the proxy's own.
+    pub(crate) fn pod_names_of(&self, address: IpAddr) -> Vec<HostName> {
+        if self.has_captured.load(Ordering::Relaxed) {
+            self.names_of(address)
+        } else {
+            self.listed_names(address)
+        }
+    }
+
+    fn listed_names(&self, address: IpAddr) -> Vec<HostName> {
         let hosts = self.hosts.load();
-        let listed = hosts.iter().filter(|(_, ip)| *ip == address).map(|(host, _)| host.clone());
-        listed.chain(self.known.names_of(address).iter().map(|known| known.name.clone())).collect()
+        hosts.iter().filter(|(_, ip)| *ip == address.to_canonical()).map(|(host, _)| host.clone()).collect()
     }
 
     /// The CNAME targets in the answers that had an address. They are not known to have it.

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -113,6 +114,7 @@ pub(crate) async fn forward_tcp(
 
 fn learn(resolver: &Resolver, response: &[u8]) {
     if let Some(response) = DnsResponse::decode(response) {
+        resolver.has_captured.store(true, Ordering::Relaxed);
         resolver.known.observe(&response);
     }
 }

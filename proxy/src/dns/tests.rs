@@ -31,6 +31,7 @@ impl Resolver {
     pub(crate) async fn look_up_as_pod(&self, name: &str, is_captured: bool) -> Vec<IpAddr> {
         let mut client = DnsClient::new(None);
         if is_captured {
+            self.has_captured.store(true, Ordering::Relaxed);
             client = client.with_observer(Arc::<KnownAddresses>::clone(&self.known));
         }
         client.look_up(&self.conf, name).await.unwrap()

@@ -144,6 +144,14 @@ pub(super) async fn local_target(
         },
         // An invalid answer has no route, so the call is refused.
         Some(LocalDestination::Invalid) => true,
+        // EgressPolicies need the answers of the nameserver, and the proxy reads them only from an unrouted connection.
+        Some(LocalDestination::Service(service))
+            if !service.is_meshed
+                && context.resolver.is_nameserver(to)
+                && snapshot.egress.policies().next().is_some() =>
+        {
+            false
+        }
         Some(_) => snapshot.resolve(&destination).is_some(),
         None if matches!(answer, Err(LookupError::OutsideCluster)) => false,
         // The ranges of port mappings also cover addresses outside the cluster, which must stay reachable without an agent.

@@ -22,13 +22,11 @@ use crate::dns::forwarder::forward_tcp;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
-use crate::listen::original_dst::{
-    connect_far, connect_original, forward_plain_with, record_end, splice_plain,
-};
+use crate::listen::original_dst::{connect_far, connect_original, record_end, splice_plain};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::session_metrics::GaugeGuard;
 use decision::{EgressCall, EgressError, OutsideRoute};
-use fallback::FallbackName;
+use fallback::{FallbackName, UsedFallbacks};
 use sealane_http::ClientProtocol;
 use sealane_route::egress::Via;
 use sniff::{FirstBytes, Sniffer};
@@ -95,11 +93,18 @@ async fn forward_sniffed(
     to: SocketAddr,
     connection: &ConnectionGuard,
     sniffer: &Sniffer,
+    used: UsedFallbacks,
 ) -> io::Result<()> {
     let mut observer = sniffer.client_observer(&context.http_limits);
     // Box the future, so that an open connection does not keep its memory.
     let dial = || {
-        Box::pin(fallback::connect(context, to, FallbackName::Unread(&client), connect_original(context, to)))
+        Box::pin(fallback::connect(
+            context,
+            to,
+            FallbackName::Unread(&client),
+            &used,
+            connect_original(context, to),
+        ))
     };
     let far = connect_far(&client, to, connection, dial, &mut observer).await?;
     record_upstream(connection, &far, to);
@@ -167,7 +172,8 @@ impl EgressConnection<'_> {
         let connection = context.connections.begin(TrafficDirection::Passthrough, None, self.from);
         let (sniffer, mut is_recorded) = (Sniffer::default(), false);
         let Ok(result) = {
-            let mut forwarding = pin!(forward_sniffed(context, client, to, &connection, &sniffer));
+            let used = self.call.fallbacks.clone();
+            let mut forwarding = pin!(forward_sniffed(context, client, to, &connection, &sniffer, used));
             // Only a poll of `forwarding` sets the name, so the name needs no wakeup of its own.
             let end_or_name = poll_fn(|cx| match forwarding.as_mut().poll(cx) {
                 Poll::Pending if sniffer.claim().is_some() => Poll::Ready(None),
@@ -219,9 +225,12 @@ impl EgressConnection<'_> {
         self.call.record(self.context, connection, None);
     }
 
-    /// Waits for policies that refuse the connection whatever its name is.
+    /// Waits for policies that refuse the connection whatever its name is. After a fallback, every change needs the whole check.
     async fn wait_refused_without_name(&self) {
-        self.policy_changes.clone().wait_denied(|| self.name_timeout() != Some(REFUSED_NAME_TIMEOUT)).await;
+        let may_wait = || {
+            self.call.fallbacks.addresses().is_empty() && self.name_timeout() != Some(REFUSED_NAME_TIMEOUT)
+        };
+        self.policy_changes.clone().wait_denied(may_wait).await;
     }
 
     async fn forward_direct(mut self, client: TcpStream, first_bytes: Vec<u8>, addresses: &[SocketAddr]) {
@@ -238,8 +247,13 @@ impl EgressConnection<'_> {
                 upstream.write_all(&first_bytes).await.map(|()| upstream)
             })
         };
-        let forwarding = forward_plain_with(context, client, to, connection, connect);
-        let Ok(()) = until(forwarding, self.apply_policy_changes(None, handle)).await;
+        let forwarding = async {
+            let far = connect_far(&client, to, &connection, connect, |_| ()).await?;
+            record_upstream(&connection, &far, to);
+            splice_plain(context, client, far, &connection, |_| (), |_| ()).await
+        };
+        let Ok(result) = until(forwarding, self.apply_policy_changes(None, handle)).await;
+        record_end(connection, &result);
     }
 
     async fn forward_to_exit(

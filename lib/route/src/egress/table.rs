@@ -142,6 +142,16 @@ impl EgressTable {
             .any(|layer| layer.host_rules(name.as_str(), true).any(|at| layer.rule(at).has_port(port)))
     }
 
+    /// Whether a layer has `protocol: TCP` rules for the port, and none of them lists one of these names.
+    #[must_use]
+    pub fn lacks_tcp_host(&self, names: &[HostName], port: u16) -> bool {
+        self.layers.iter().any(|layer| {
+            let has_port = |at: RuleIndex| layer.rule(at).has_port(port);
+            layer.tcp_rules.iter().copied().any(has_port)
+                && !names.iter().any(|name| layer.host_rules(name.as_str(), true).any(has_port))
+        })
+    }
+
     /// The hosts of the `protocol: TCP` rules for a port, in either mode.
     pub fn tcp_hosts(&self, port: u16) -> impl Iterator<Item = &HostPattern> {
         let rules = self.layers.iter().flat_map(|layer| layer.tcp_rules.iter().map(|at| layer.rule(*at)));

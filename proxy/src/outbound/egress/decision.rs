@@ -2,6 +2,7 @@
 //!
 //! Invariant: a name that the client claims leads only to that name's own addresses, or to its exit.
 
+use super::fallback::UsedFallbacks;
 use crate::context::ProxyContext;
 use crate::dns::ResolveError;
 use crate::outbound::capture::{CaptureTarget, capture_target, local_target};
@@ -40,6 +41,7 @@ pub(crate) struct EgressCall {
     pub(super) lookup: ClaimLookup,
     /// The names of the dialled address. An open connection keeps them after DNS has changed.
     pub(super) dns_names: Vec<HostName>,
+    pub(super) fallbacks: UsedFallbacks,
 }
 
 /// Where an allowed connection goes.
@@ -126,6 +128,7 @@ impl EgressCall {
             is_opaque: false,
             lookup: ClaimLookup::Skipped,
             dns_names,
+            fallbacks: UsedFallbacks::default(),
         }
     }
 
@@ -138,17 +141,19 @@ impl EgressCall {
         }
     }
 
-    /// Asks DNS which hosts of the port's `protocol: TCP` rules have the dialled address, unless one of them is known to. A
-    /// wildcard cannot be resolved, so it stands for the matching CNAME targets in the address's answers.
+    /// Asks DNS which hosts of the port's `protocol: TCP` rules have the dialled address, unless each layer knows one that
+    /// has. A wildcard cannot be resolved, so the matching CNAME targets in the address's answers are always checked.
     pub(crate) async fn resolve_tcp_hosts(&mut self, context: &ProxyContext) {
         let (snapshot, address, port) = (context.current.load(), self.dialled.ip(), self.dialled.port());
-        let is_known = self.dns_names.iter().any(|name| snapshot.egress.is_tcp_host(name, port));
-        if is_known || is_host_local(address) {
+        if is_host_local(address) || snapshot.egress.tcp_hosts(port).next().is_none() {
             return;
         }
         let mut hosts: BTreeSet<_> = context.resolver.cnames_of(address).into_iter().collect();
         hosts.retain(|name| snapshot.egress.is_tcp_host(name, port));
-        hosts.extend(snapshot.egress.tcp_hosts(port).filter_map(|host| HostName::parse(host.as_str())));
+        if snapshot.egress.lacks_tcp_host(&self.dns_names, port) {
+            hosts.extend(snapshot.egress.tcp_hosts(port).filter_map(|host| HostName::parse(host.as_str())));
+        }
+        hosts.retain(|name| !self.dns_names.contains(name));
         if hosts.is_empty() {
             return;
         }
@@ -190,8 +195,19 @@ impl EgressCall {
     }
 
     /// Whether an open connection through `exit` may stay after a change of the policies. It stays if its claimed name is allowed
-    /// but cannot be resolved.
+    /// but cannot be resolved. After a fallback, both the dialled and the reached address must be allowed.
     pub(super) async fn is_still_allowed(&mut self, context: &ProxyContext, exit: Option<&Via>) -> bool {
+        for reached in self.fallbacks.addresses() {
+            let (claimed_name, other_name) = (self.claimed_name.clone(), self.other_name.clone());
+            let mut call = EgressCall { claimed_name, other_name, ..EgressCall::new(context, reached) };
+            if !call.is_dialled_allowed(context, exit).await {
+                return false;
+            }
+        }
+        self.is_dialled_allowed(context, exit).await
+    }
+
+    async fn is_dialled_allowed(&mut self, context: &ProxyContext, exit: Option<&Via>) -> bool {
         self.resolve_tcp_hosts(context).await;
         self.choose_name(&context.current.load().egress);
         match self.route(context).await {

@@ -23,7 +23,8 @@ pub(crate) async fn connect_host(
     if addresses != [call.dialled] {
         return first.await;
     }
-    fallback::connect(context, call.dialled, FallbackName::Checked(call.claimed_name.as_ref()), first).await
+    let name = FallbackName::Checked(call.claimed_name.as_ref());
+    fallback::connect(context, call.dialled, name, &call.fallbacks, first).await
 }
 
 /// Connects to the first address that accepts. The next attempt begins when one fails or is slow.

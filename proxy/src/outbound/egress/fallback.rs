@@ -12,6 +12,7 @@ use sealane_route::egress::{EgressPath, HostName, is_host_local};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -30,16 +31,39 @@ pub(super) enum FallbackName<'a> {
     Unread(&'a TcpStream),
 }
 
+/// The last addresses that a call has reached instead of the dialled one. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct UsedFallbacks(Arc<Mutex<Vec<SocketAddr>>>);
+
+impl UsedFallbacks {
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn record(&self, address: SocketAddr) {
+        let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        used.retain(|other| *other != address);
+        used.truncate(MAX_ADDRESSES - 1);
+        used.insert(0, address);
+    }
+}
+
 /// Waits for `first`, the attempt for the dialled address, or for a fallback. If all fail, the error is that of `first`.
 pub(super) async fn connect(
     context: &ProxyContext,
     dialled: SocketAddr,
     name: FallbackName<'_>,
+    used: &UsedFallbacks,
     first: impl Future<Output = io::Result<TcpStream>>,
 ) -> io::Result<TcpStream> {
     let mut first = pin!(first);
-    let fallback =
-        || Box::pin(async move { connect_any(context, &addresses(context, dialled, name).await).await.ok() });
+    let fallback = || {
+        Box::pin(async move {
+            let stream = connect_any(context, &addresses(context, dialled, name).await).await.ok()?;
+            used.record(stream.peer_addr().ok()?);
+            Some(stream)
+        })
+    };
     match timeout(ADDRESS_HEDGE_DELAY, &mut first).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => fallback().await.ok_or(error),
@@ -76,7 +100,7 @@ pub(super) async fn addresses(
         Some(name) if has_address(context, &name, dialled.ip()).await => {
             (vec![name.clone()], matches!(source, FallbackName::Checked(_)).then_some(name))
         }
-        _ => (context.resolver.names_of(dialled.ip()), None),
+        _ => (context.resolver.pod_names_of(dialled.ip()), None),
     };
     let mut allowed = Vec::new();
     let others = common_addresses(context, &names).await.into_iter().filter(|it| *it != dialled.ip());

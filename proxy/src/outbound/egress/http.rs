@@ -6,6 +6,7 @@ use super::EgressConnection;
 use super::claim::Claim;
 use super::decision::{EgressCall, EgressError, OutsideRoute};
 use super::dial::{connect_host, exit_port};
+use super::fallback::UsedFallbacks;
 use super::sniff::FirstBytes;
 use crate::connections::{ConnectionGuard, PolicyCheck};
 use crate::context::ProxyContext;
@@ -23,7 +24,7 @@ use sealane_http::{
     FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestEvent, RequestFilter,
     UpstreamStream, http1, http2, origin_name,
 };
-use sealane_route::egress::{ClaimSource, HostName, Via};
+use sealane_route::egress::{ClaimLookup, ClaimSource, HostName, Via};
 use sealane_route::matches::RouteRequest;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -95,11 +96,27 @@ impl EgressClient {
     }
 
     async fn decide(self: Arc<Self>, claimed_name: Option<HostName>) -> Result<AllowedRequest, EgressError> {
-        let mut call = self.call.clone();
-        call.set_claim(&self.context, Claim { name: claimed_name, source: ClaimSource::Http }).await;
+        let call = match self.looked_up_call(claimed_name.as_ref()) {
+            Some(call) => call,
+            None => {
+                let mut call = self.call.clone();
+                call.set_claim(&self.context, Claim { name: claimed_name, source: ClaimSource::Http }).await;
+                call
+            }
+        };
         let route = call.route(&self.context).await;
         let route = route.inspect_err(|error| call.record_failure(&self.context, self.from, error))?;
         Ok(AllowedRequest { host: self.host_pool(call, route.exit()), route })
+    }
+
+    /// The call of an earlier request that has looked up this name, so that only a host's first request waits for that.
+    fn looked_up_call(&self, name: Option<&HostName>) -> Option<EgressCall> {
+        let is_match = |call: &&EgressCall| {
+            call.lookup != ClaimLookup::Skipped
+                && call.other_name.is_none()
+                && call.claimed_name.as_ref() == name
+        };
+        self.hosts().iter().map(|host| &host.call).find(is_match).cloned()
     }
 
     fn host_pool(&self, call: EgressCall, exit: Option<&Via>) -> Arc<HostPool> {
@@ -113,6 +130,7 @@ impl EgressClient {
         if hosts.len() >= MAX_HOSTS {
             hosts.retain(|host| Arc::strong_count(host) > 1);
         }
+        let call = EgressCall { fallbacks: UsedFallbacks::default(), ..call };
         let host = Arc::new(HostPool { id, call, exit: exit.cloned(), pool: Arc::default() });
         hosts.push(Arc::clone(&host));
         host

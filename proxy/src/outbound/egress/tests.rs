@@ -4,27 +4,32 @@ use super::claim::Claim;
 use super::decision::{EgressCall, EgressError, OutsideRoute};
 use super::fallback::{self, FallbackName};
 use crate::config::builder::SnapshotBuilder;
-use crate::config::items::ConfigDelta;
-use crate::config::items::local::MeshItem;
+use crate::config::items::local::{LocalEndpointItem, LocalItem, LocalServiceItem, MeshItem};
+use crate::config::items::{ConfigDelta, ConfigItem, ConfigKey};
 use crate::context::ProxyContext;
 use crate::dns::Resolver;
+use crate::outbound::capture::{CaptureTarget, local_target};
+use crate::role::tests::{port_name, service};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::CNAME;
 use hickory_proto::rr::{Name, RData, Record};
 use proptest::prelude::*;
 use proptest::sample::select;
+use sealane_core::model::service::{Port, Protocol, SessionAffinity};
 use sealane_route::access::PolicyMode;
 use sealane_route::egress::{
     ClaimSource, EgressPolicy, EgressRule, EgressTable, HostName, ObservedHost, RefusalCause, RuleTarget,
 };
 use sealane_route::hostname::HostPattern;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use tokio::net::UdpSocket;
 
 /// `pay` is an ExternalName Service, and `alias.test` an ordinary CNAME.
 const NAMES: [&str; 6] =
     ["one.db.test", "two.test", "alias.test", "pay", "under_score.test", "rotating.test"];
+
+const CLUSTER_DNS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 10)), 53);
 
 fn ip(last: u8) -> IpAddr {
     [192, 0, 2, last].into()
@@ -90,6 +95,22 @@ fn host_rule(host: &str, is_tcp: bool) -> EgressRule {
     }
 }
 
+/// The Service at [`CLUSTER_DNS`], which is not meshed.
+fn cluster_dns() -> ConfigItem {
+    let port =
+        Port { name: port_name(), protocol: Protocol::Tcp, port: CLUSTER_DNS.port(), app_protocol: None };
+    let application = ([10, 1, 0, 2], 53).into();
+    let endpoint = LocalEndpointItem { application, meshed: None, fallback: false, pod_hash: None };
+    let item = LocalServiceItem {
+        service: service(),
+        ports: vec![(port, vec![endpoint])],
+        affinity: SessionAffinity::None,
+        affinity_timeout_s: None,
+        routing: None,
+    };
+    ConfigItem::Local(CLUSTER_DNS.ip(), LocalItem::Service(item))
+}
+
 /// A new meshed pod.
 struct Pod {
     context: Arc<ProxyContext>,
@@ -105,8 +126,11 @@ impl Pod {
         Arc::get_mut(&mut context).unwrap().resolver = Arc::new(Resolver::new(&conf, "", None));
         let mesh =
             Some(MeshItem { lookup_ranges: vec!["10.0.0.0/8".parse().unwrap()], ..MeshItem::default() });
-        let delta = ConfigDelta { egress: Some(Arc::new(egress)), mesh, ..ConfigDelta::default() };
-        context.current.store(SnapshotBuilder::new(context.identity.clone()).apply(delta));
+        let upserts = vec![(ConfigKey::Local(CLUSTER_DNS.ip()), cluster_dns(), Default::default())];
+        let delta = ConfigDelta { egress: Some(Arc::new(egress)), mesh, upserts, ..ConfigDelta::default() };
+        let mut builder = SnapshotBuilder::new(context.identity.clone());
+        builder.set_cluster("east".parse().unwrap());
+        context.current.store(builder.apply(delta));
         Pod { context, captures_dns }
     }
 
@@ -272,7 +296,33 @@ async fn a_fallback_address_belongs_to_the_name_that_led_to_the_dialled_one() {
     let second = [SocketAddr::new(ip(3), 443)];
     assert_eq!(fallback(2, "two.test").await, second);
     assert_eq!(fallback(9, "two.test").await, []);
+    assert_eq!(fallback(2, "").await, [], "only the proxy has resolved the name");
+    pod.resolve("two.test", 443).await;
     assert_eq!(fallback(2, "").await, second);
     pod.resolve("replica.test", 443).await;
     assert_eq!(fallback(2, "").await, []);
+}
+
+#[tokio::test]
+async fn a_wildcard_of_the_ceiling_does_not_hide_the_target_of_an_alias() {
+    let policy = |is_ceiling, host| EgressPolicy {
+        name: format!("shop/{is_ceiling}"),
+        mode: PolicyMode::Enforce,
+        is_ceiling,
+        rules: vec![host_rule(host, true)],
+    };
+    let (nameserver, table) =
+        (nameserver().await, EgressTable::new(vec![policy(true, "*.test"), policy(false, "one.db.test")]));
+    for (dialled, expected) in [("alias.test", true), ("forged.test", false), ("two.test", false)] {
+        let reached = Pod::new(nameserver, table.clone(), true).reaches(&TestCall::tls(dialled, "")).await;
+        assert_eq!(reached.is_ok(), expected, "{dialled}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_a_policy_dns_over_tcp_to_a_service_is_not_routed_so_that_its_answers_are_read() {
+    for (egress, is_routed) in [(EgressTable::default(), true), (table(Vec::new()), false)] {
+        let (target, _) = local_target(&Pod::new(CLUSTER_DNS, egress, true).context, CLUSTER_DNS).await;
+        assert_eq!(matches!(target, CaptureTarget::Outbound(_)), is_routed, "{target:?}");
+    }
 }

@@ -233,7 +233,12 @@ async fn a_client_reaches_the_second_address_of_a_host_with_and_without_a_policy
     call.claimed_name = HostName::parse("two.example");
     assert_eq!(connect_host(context, &call, &[dialled]).await.unwrap().peer_addr().unwrap().ip(), HOST_IP);
 
+    outside.set_rules(Enforce, vec![only(OTHER_IP), only(HOST_IP)]).await;
+    // This is the connection that the test has just dialled.
+    outside.accept().await;
+    let (reached, _server) = (outside.send(OTHER_IP, b"").await, outside.accept().await);
     outside.set_rules(Enforce, vec![only(OTHER_IP)]).await;
+    assert_eq!(read_all(reached).await, Err(ErrorKind::ConnectionReset));
     assert_eq!(read_all(outside.send(OTHER_IP, &hello).await).await, Err(ErrorKind::ConnectionReset));
 }
 
