@@ -12,7 +12,7 @@ use super::options::{InjectOptions, NamespaceMetadata};
 use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
 use super::proxy_requirement::{ProxyRequirement, pod_labels};
 use super::{SidecarSettings, mesh, node_mode, patch, reinvocation};
-use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation};
+use sealane_agent_model::index::{ClusterIndex, KindKnowledge, NodeProxyInstallation};
 use sealane_agent_source::SourceSyncState;
 use sealane_core::name::{NameError, Namespace};
 use sealane_core::net::cidr::Cidr;
@@ -306,8 +306,7 @@ impl SidecarInjector {
         mesh::has_sidecar_of_other_mode(pod, &self.indexed_namespace(namespace).labels)
     }
 
-    /// Adds the capture that the pod's policies need. The index is complete here, because an agent is not ready before it has
-    /// read the policies.
+    /// Adds the capture that the pod's policies need. An agent is not ready before it has read the AccessPolicies.
     fn review(
         &self,
         namespace: Namespace,
@@ -320,6 +319,7 @@ impl SidecarInjector {
         PodReview {
             required_capture: index.required_capture(&namespace, &labels),
             egress: EgressCapturePlan::of(&index, &namespace, &labels, &ranges),
+            is_egress_unknown: index.egress_knowledge == KindKnowledge::Unknown,
             namespace,
             pod,
             removal: Vec::new(),

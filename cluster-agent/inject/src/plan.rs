@@ -81,6 +81,8 @@ pub(super) struct AdmissionOutcome {
     pub(super) denial: Option<String>,
 }
 
+const EGRESS_UNKNOWN: &str = "the agent cannot list EgressPolicies, and the pod's sidecar depends on them. `sealane status` has the cause";
+
 /// A pod under review, and the cluster's settings for it.
 #[derive(Debug)]
 pub(super) struct PodReview {
@@ -94,6 +96,8 @@ pub(super) struct PodReview {
     /// The inbound capture that the pod's policies need.
     pub(super) required_capture: Option<CaptureRequirement>,
     pub(super) egress: Option<EgressCapturePlan>,
+    /// Whether `egress` is unknown, because the agent cannot list EgressPolicies.
+    pub(super) is_egress_unknown: bool,
     pub(super) hook_token: HookToken,
     pub(super) settings: Arc<SidecarSettings>,
 }
@@ -128,8 +132,16 @@ impl PodReview {
         let refused = |reason: String| self.refused(&reason, &namespace.metadata);
         let options = options.map_err(refused)?.ok_or_else(AdmissionOutcome::default)?;
         let resources = sizing::fit(&options.resources, &self.pod, &namespace.constraints);
+        let resources = resources.map_err(refused)?;
+        // A sidecar's capture rules never change, so it could not enforce a policy that the agent reads later.
+        if options.meshed && self.is_egress_unknown {
+            return Err(AdmissionOutcome {
+                denial: Some(EGRESS_UNKNOWN.to_owned()),
+                ..AdmissionOutcome::default()
+            });
+        }
         let egress = self.egress.clone().filter(|_| options.meshed);
-        Ok(InjectOptions { resources: resources.map_err(refused)?, egress, ..options })
+        Ok(InjectOptions { resources, egress, ..options })
     }
 
     /// Whether the pod requests node mode.

@@ -2,7 +2,7 @@ use super::*;
 use crate::plan::tests::settings;
 use http::{Method, Request, Response};
 use kube::client::Body;
-use sealane_agent_model::index::{FieldErrors, IndexedEgressPolicy, IndexedPolicy, KindKnowledge};
+use sealane_agent_model::index::{FieldErrors, IndexedEgressPolicy, IndexedPolicy};
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::labels::{INJECT_LABEL, MESH_LABEL, MIRROR_ANNOTATION, STATUS_ANNOTATION};
 use sealane_core::node_mode::WAIT_CONTAINER;
@@ -18,6 +18,8 @@ enum ApiFault {
     Slow,
     /// A dry run takes 2.5 s, as with a slow webhook of another product.
     SlowDryRun,
+    /// Every request succeeds at once.
+    None,
     /// A dry run fails with 500.
     FailedDryRun,
     /// A dry run refuses the pod, and for another reason without a sidecar.
@@ -39,6 +41,7 @@ fn api_server(fault: ApiFault, labels: Value) -> kube::Client {
             let (delay_ms, code, body) = match (fault, is_dry_run) {
                 (ApiFault::Slow, false) => (5_000, 200, namespaces),
                 (_, false) => (0, 200, namespaces),
+                (ApiFault::None, true) => (0, 200, pod),
                 (ApiFault::Slow, true) => (5_000, 200, pod),
                 (ApiFault::SlowDryRun, true) => (2_500, 200, pod),
                 (ApiFault::FailedDryRun, true) => failure(500, "failed calling webhook"),
@@ -152,15 +155,12 @@ async fn after_a_timeout_only_a_pod_without_an_enforced_policy_starts_without_it
     let deny = json!([{"deny": {"namespaces": ["guest"]}}]);
     let (access, egress) =
         (|spec| Some(with_policy("AccessPolicy", spec)), |spec| Some(with_policy("EgressPolicy", spec)));
-    let mut unlisted = ClusterIndex::default();
-    unlisted.egress_knowledge = KindKnowledge::Unknown;
     let imports_only = || pod(json!({INJECT_LABEL: "enabled"}));
     for (case, index, pod, is_required) in [
         ("deny", access(json!({"rules": deny})), meshed_pod(), true),
         ("strict", with_strict_policy(), imports_only(), true),
         ("egress", egress(json!({"rules": []})), meshed_pod(), true),
         ("not synced", None, meshed_pod(), true),
-        ("egress unlisted", Some(unlisted), meshed_pod(), true),
         ("audit", access(json!({"mode": "Audit", "mtls": "Audit", "rules": deny})), meshed_pod(), false),
         ("egress audit", egress(json!({"mode": "Audit", "rules": []})), meshed_pod(), false),
         ("egress of imports only", egress(json!({"rules": []})), imports_only(), false),
@@ -236,4 +236,20 @@ async fn after_a_timeout_a_pod_waits_for_its_worker_although_the_index_lacks_its
         injector_of(api_server(ApiFault::SlowDryRun, json!({MESH_LABEL: "node"})), Some(index), true);
     let admitted = admit(&injector, pod(json!({}))).await.unwrap();
     assert_eq!(admitted["spec"]["initContainers"][0]["name"], WAIT_CONTAINER);
+}
+
+#[tokio::test(start_paused = true)]
+async fn while_egress_policies_are_unknown_only_a_pod_with_a_mesh_sidecar_is_denied() {
+    let mut on_host = meshed_pod();
+    on_host["spec"]["hostNetwork"] = json!(true);
+    for fault in [ApiFault::None, ApiFault::SlowDryRun] {
+        let mut index = ClusterIndex::default();
+        index.egress_knowledge = KindKnowledge::Unknown;
+        let injector = injector_of(api_server(fault, json!({})), Some(index), true);
+        let denial = admit(&injector, meshed_pod()).await.unwrap_err();
+        assert!(denial.starts_with("the agent cannot list EgressPolicies"), "{fault:?}: {denial}");
+        for other in [on_host.clone(), pod(json!({INJECT_LABEL: "enabled"}))] {
+            assert!(admit(&injector, other).await.is_ok(), "{fault:?}");
+        }
+    }
 }

@@ -26,6 +26,7 @@ fn review(pod: Value) -> PodReview {
         ranges: vec!["10.96.0.0/12".parse().unwrap()],
         required_capture: None,
         egress: None,
+        is_egress_unknown: false,
         hook_token: TOKEN,
         settings: settings("east"),
     }
