@@ -508,8 +508,8 @@ const IGNORED_CORE_KINDS: [&str; 10] = [
     "ServiceAccount",
 ];
 
-/// The kind of Gateway API that the agent ignores, although its name is similar to one that it reads.
-const IGNORED_GATEWAY_KIND: &str = "UDPRoute";
+/// The kinds of Gateway API that the agent ignores, although their names are similar to ones that it reads.
+const IGNORED_GATEWAY_KINDS: [&str; 2] = ["UDPRoute", "BackendLBPolicy"];
 
 impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
@@ -592,7 +592,9 @@ impl DocumentHeader {
     /// name in a similar group.
     fn resembles_read_kind(&self) -> bool {
         let is_other_kind = |kind: Kind| !kind.is_read_from_manifests();
-        if self.kind == IGNORED_GATEWAY_KIND || Kind::parse(&self.kind).is_some_and(is_other_kind) {
+        if IGNORED_GATEWAY_KINDS.contains(&self.kind.as_str())
+            || Kind::parse(&self.kind).is_some_and(is_other_kind)
+        {
             return false;
         }
         let (name, api_version) = (self.kind.to_lowercase(), self.api_version.to_lowercase());
@@ -723,6 +725,7 @@ mod tests {
     fn similar_kinds_of_other_projects_are_skipped() {
         for (api_version, kind) in [
             ("gateway.networking.k8s.io/v1alpha2", "UDPRoute"),
+            ("gateway.networking.k8s.io/v1alpha2", "BackendLBPolicy"),
             ("gateway.networking.x-k8s.io/v1alpha1", "XListenerSet"),
             ("networking.istio.io/v1", "Gateway"),
             ("multicluster.x-k8s.io/v1beta1", "ServiceImport"),
