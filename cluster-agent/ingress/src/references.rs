@@ -225,3 +225,65 @@ impl<'a> Resolver<'a> {
         entry.map(Some).map_err(|error| Reason::InvalidParameters.because(error))
     }
 }
+
+impl IngressObjects {
+    /// Whether a BackendTLSPolicy, or a Gateway or a GatewayClass of Sealane, refers to this ConfigMap.
+    #[must_use]
+    pub fn uses_config_map(&self, name: &ObjectName) -> bool {
+        let gateways = self.own_gateways().filter_map(|gateway| self.get(IngressKind::Gateway, gateway));
+        let others =
+            self.of_kind(IngressKind::GatewayClass).chain(self.of_kind(IngressKind::BackendTlsPolicy));
+        gateways.chain(others).any(|from| {
+            config_map_refs(&from.content).into_iter().any(|reference| {
+                reference.name == name.name
+                    && *reference.namespace.as_ref().unwrap_or(&from.name.namespace) == name.namespace
+            })
+        })
+    }
+}
+
+fn config_map_refs(content: &Content) -> Vec<&ObjectRef> {
+    match content {
+        Content::Class { is_ours: true, spec: Ok(spec) } => spec.parameters_ref.iter().collect(),
+        Content::Gateway { spec: Ok(spec), .. } => {
+            let roots =
+                spec.tls.frontend.validations().flat_map(|validation| &validation.ca_certificate_refs);
+            roots.chain(&spec.infrastructure.parameters_ref).collect()
+        }
+        Content::BackendTlsPolicy { spec: Ok(spec), .. } => {
+            spec.validation.ca_certificate_refs.iter().collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_config_maps_that_an_own_gateway_names_are_used() {
+        let mut objects = IngressObjects::default();
+        for class in ["sealane", "other"] {
+            let reference = |name: &str| json!({"kind": "ConfigMap", "name": format!("{class}-{name}")});
+            let gateway = json!({"metadata": {"name": class, "namespace": "shop"}, "spec": {
+                "gatewayClassName": class,
+                "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+                "infrastructure": {"parametersRef": reference("parameters")},
+                "tls": {"frontend": {"default": {"validation": {"caCertificateRefs": [reference("roots")]}}}},
+            }});
+            objects.set(IngressObject::parse(IngressKind::Gateway, &gateway));
+        }
+        for (namespace, name, expected) in [
+            ("shop", "sealane-parameters", true),
+            ("shop", "sealane-roots", true),
+            ("blog", "sealane-roots", false),
+            ("shop", "other-roots", false),
+            ("shop", "application", false),
+        ] {
+            let name = ObjectName { namespace: namespace.to_owned(), name: name.to_owned() };
+            assert_eq!(objects.uses_config_map(&name), expected, "{name}");
+        }
+    }
+}

@@ -276,9 +276,13 @@ impl FrontendTls {
         own.map_or(&self.default, |entry| &entry.tls).validation.as_ref()
     }
 
-    pub(crate) fn has_insecure_fallback(&self) -> bool {
+    pub(crate) fn validations(&self) -> impl Iterator<Item = &FrontendValidation> {
         let all = self.per_port.iter().map(|entry| &entry.tls).chain([&self.default]);
-        all.filter_map(|tls| tls.validation.as_ref()).any(FrontendValidation::is_optional)
+        all.filter_map(|tls| tls.validation.as_ref())
+    }
+
+    pub(crate) fn has_insecure_fallback(&self) -> bool {
+        self.validations().any(FrontendValidation::is_optional)
     }
 }
 

@@ -10,7 +10,7 @@ mod labels;
 pub use endpoints::{ExportBackend, endpoint_id, locality_of};
 pub use exit::{AllowedExternal, EXIT_ADDRESS, ExitRejection, ExportedExit, InvalidAllowedExternal};
 pub use labels::is_exportable;
-pub use labels::{MetadataError, annotation_error, label_error};
+pub use labels::{MetadataError, annotation_error, exported_metadata, label_error};
 
 use crate::gateway_state::{GatewayLiveness, GatewayState};
 use crate::index::RoutingObjects;
@@ -18,11 +18,8 @@ use crate::index::foreign::ForeignObjects;
 use crate::index::{AffectedKeys, ClusterIndex, IndexedPolicy, NamespaceSelector, PolicyKey, ServiceExport};
 use crate::label_syntax::is_protocol;
 use crate::shared_map::{self, SharedMap};
-use labels::MetadataField;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
-use sealane_core::model::service::{
-    Export, InvalidExportReason, IpFamily, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy, export_of,
-};
+use sealane_core::model::service::{Export, InvalidExportReason, IpFamily, TrafficPolicy, export_of};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, Namespace, NetworkName, ServiceKey, TrustDomain};
 use sealane_core::net::cidr::Cidr;
@@ -251,17 +248,7 @@ fn build_shard(
 ) -> (ExportShard, String) {
     let mut diagnostics = ExportDiagnostics { errors: export.notes.clone(), notes: Vec::new() };
     diagnostics.errors.extend(index.service_errors.get(key).cloned());
-    let mut bytes_left = labels::MAX_METADATA_BYTES - labels::RESERVED_METADATA_BYTES;
-    let labels =
-        labels::filter_exported(MetadataField::Labels, &export.labels, &mut bytes_left, &mut diagnostics);
-    let mut annotations = labels::filter_exported(
-        MetadataField::Annotations,
-        &export.annotations,
-        &mut bytes_left,
-        &mut diagnostics,
-    );
-    annotations
-        .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
+    let (labels, annotations) = labels::filter_metadata(export, &mut diagnostics);
     let exit = exit::accept(index, own, key);
     if let Some(Err(reason)) = &exit {
         diagnostics.notes.push(format!("ForeignService {key}: {reason}"));

@@ -56,7 +56,8 @@ pub(super) async fn check_wait(
             "multicluster.x-k8s.io/v1beta1",
             "ServiceExport",
             &format!("name: {name}, annotations: {{{annotations}}}"),
-            "",
+            // The agent leaves this label out.
+            "{exportedLabels: {app.kubernetes.io/managed-by: Helm}}",
         )
     };
     let grant = "{from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: blog}], to: [{group: '', kind: Service}]}";

@@ -1,17 +1,19 @@
 //! Filters the labels and annotations that may be exported to other clusters.
 
 use super::ExportDiagnostics;
+use crate::index::ServiceExport;
 use crate::label_syntax::{is_key, is_name_segment};
+use sealane_core::model::service::TRAFFIC_POLICY_ANNOTATION;
 use std::collections::BTreeMap;
 
 /// The servers' byte limit for the labels and annotations of one export, including Sealane's own annotations.
-pub(super) const MAX_METADATA_BYTES: usize = 64 * 1024;
+const MAX_METADATA_BYTES: usize = 64 * 1024;
 /// The bytes reserved for Sealane's own annotations.
-pub(super) const RESERVED_METADATA_BYTES: usize = 64;
+const RESERVED_METADATA_BYTES: usize = 64;
 
 /// Selects either the exported labels or the exported annotations of a ServiceExport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MetadataField {
+enum MetadataField {
     /// The ServiceExport's `spec.exportedLabels`.
     Labels,
     /// The ServiceExport's `spec.exportedAnnotations`.
@@ -35,10 +37,33 @@ pub enum MetadataError {
     InvalidLabelValue,
 }
 
+/// The labels and the annotations of an export.
+type Metadata = (BTreeMap<String, String>, BTreeMap<String, String>);
+
+/// The labels and the annotations that the catalog has for an export.
+///
+/// # Errors
+/// Returns the messages about invalid entries, which the catalog leaves out.
+pub fn exported_metadata(export: &ServiceExport) -> Result<Metadata, Vec<String>> {
+    let mut diagnostics = ExportDiagnostics::default();
+    let metadata = filter_metadata(export, &mut diagnostics);
+    if diagnostics.errors.is_empty() { Ok(metadata) } else { Err(diagnostics.errors) }
+}
+
+pub(super) fn filter_metadata(export: &ServiceExport, diagnostics: &mut ExportDiagnostics) -> Metadata {
+    let mut bytes_left = MAX_METADATA_BYTES - RESERVED_METADATA_BYTES;
+    let labels = filter_exported(MetadataField::Labels, &export.labels, &mut bytes_left, diagnostics);
+    let mut annotations =
+        filter_exported(MetadataField::Annotations, &export.annotations, &mut bytes_left, diagnostics);
+    annotations
+        .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
+    (labels, annotations)
+}
+
 /// Drops and reports keys that are not exportable, entries that an API server would reject, and entries beyond the size
 /// limit. One such label would otherwise break the whole ServiceImport in every importer. `bytes_left` is the remaining
 /// budget.
-pub(super) fn filter_exported(
+fn filter_exported(
     field: MetadataField,
     input: &BTreeMap<String, String>,
     bytes_left: &mut usize,

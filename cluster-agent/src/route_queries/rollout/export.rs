@@ -2,11 +2,11 @@
 //! their state.
 
 use super::{RolloutInputs, generation, local_object, manifest, pending, rejected};
-use sealane_agent_model::catalog::ExportShard;
+use sealane_agent_model::catalog::{ExportShard, exported_metadata};
 use sealane_agent_model::index::ServiceExport;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_api::agent_routes::{ExportSettings, ImportSettings, ObjectRollout, Obstacle, RoutingDocument};
-use sealane_core::model::service::{InvalidExportReason, TRAFFIC_POLICY_ANNOTATION};
+use sealane_core::model::service::InvalidExportReason;
 use sealane_core::name::ServiceKey;
 use serde_json::Value;
 
@@ -66,16 +66,13 @@ fn obstacle(key: &ServiceKey, export: &ServiceExport, shard: Option<&ExportShard
             return Some(rejected(format!("Service {key} is of a type that cannot be exported")));
         }
     };
-    let mut annotations = export.annotations.clone();
-    annotations
-        .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
-    let is_current = (&spec.labels, &spec.annotations) == (&export.labels, &annotations)
+    let (labels, annotations) = match exported_metadata(export) {
+        Ok(metadata) => metadata,
+        Err(errors) => return Some(rejected(errors.join("; "))),
+    };
+    let is_current = (&spec.labels, &spec.annotations) == (&labels, &annotations)
         && shard.export.importers == export.importers
         && (shard.without_sessions, &shard.foreign_callers)
             == (export.without_sessions, &export.foreign_callers);
-    // The notes name the labels and annotations that cannot be exported.
-    let notes = shard.notes.iter().map(String::as_str);
-    (!is_current).then(|| {
-        pending(Vec::from_iter(["its agent exports another version"].into_iter().chain(notes)).join("; "))
-    })
+    (!is_current).then(|| pending("its agent exports another version"))
 }

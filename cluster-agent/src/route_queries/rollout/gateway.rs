@@ -76,8 +76,7 @@ fn controller(state: &IngressState, object: &IngressObject) -> GatewayController
         IngressKind::Secret => {
             gateways.any(|gateway| gateway.certificates.contains_key(&object.name.to_string()))
         }
-        // The translation does not record which ConfigMaps it has read.
-        IngressKind::ConfigMap => gateways.next().is_some(),
+        IngressKind::ConfigMap => gateways.next().is_some() && state.objects.uses_config_map(&object.name),
     };
     if is_used { GatewayController::Sealane } else { GatewayController::NotApplicable }
 }

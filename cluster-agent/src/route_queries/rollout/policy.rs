@@ -12,17 +12,19 @@ use sealane_proto::hello::FEATURE_EGRESS;
 use sealane_route::redact::ConfigSharing;
 use serde_json::Value;
 use std::cell::LazyCell;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
-/// The reasons why no proxy enforces a policy for something that it selects. The other reasons of `Enforced=False` leave a part of
-/// the traffic unrestricted, mostly by the author's choice, and are warnings.
-const NOT_ENFORCED_REASONS: [ReportReason; 6] = [
+/// The reasons why no proxy enforces a policy for something that it selects, or why a deny rule refuses nobody. The other reasons of
+/// `Enforced=False` leave a part of the traffic unrestricted, mostly by the author's choice, and are warnings.
+const NOT_ENFORCED_REASONS: [ReportReason; 8] = [
     ReportReason::PodsWithoutProxy,
     ReportReason::WorkerNotReady,
     ReportReason::NotCaptured,
     ReportReason::OutdatedProxies,
     ReportReason::NoGateway,
     ReportReason::NoExit,
+    ReportReason::DenyMatchesNobody,
+    ReportReason::DenyOnServicePort,
 ];
 
 pub(super) fn check_access(
@@ -106,18 +108,29 @@ pub(in crate::route_queries) fn add_policy_conditions(
     for (own, key) in
         objects.iter_mut().zip(keys).filter_map(|(object, key)| Some((object.own.as_mut()?, key)))
     {
-        let status = match key {
-            IndexedObjectKey::Policy(key) => access.get(key),
-            IndexedObjectKey::EgressPolicy(key) => egress.get(key),
-            _ => None,
+        let (key, status) = match key {
+            IndexedObjectKey::Policy(key) => (key, access.get(key)),
+            IndexedObjectKey::EgressPolicy(key) => (key, egress.get(key)),
+            _ => continue,
         };
+        let is_cluster_wide = sources
+            .access
+            .index
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_system(key.namespace.as_str());
         for condition in status.into_iter().flat_map(|status| &status.conditions) {
-            add_condition(own, condition, sources.sharing);
+            add_condition(own, condition, is_cluster_wide, sources.sharing);
         }
     }
 }
 
-fn add_condition(own: &mut OwnObject, condition: &ConditionDraft, sharing: ConfigSharing) {
+fn add_condition(
+    own: &mut OwnObject,
+    condition: &ConditionDraft,
+    is_cluster_wide: bool,
+    sharing: ConfigSharing,
+) {
     use ConditionType::{Accepted, AuthorizerReady, Enforced, KeysReady, ResolvedRefs};
     let ConditionDraft { kind, status, reason, message } = condition;
     let Some(kind) = [Accepted, Enforced, ResolvedRefs, KeysReady, AuthorizerReady]
@@ -131,9 +144,11 @@ fn add_condition(own: &mut OwnObject, condition: &ConditionDraft, sharing: Confi
     let has = |wanted: ReportReason| {
         wanted.condition().is_some_and(|it| reason.split(',').any(|one| one == it.reason))
     };
+    // A cluster-wide policy also selects pods that can have no proxy, such as those of kube-system.
+    let blocks = |reason| has(reason) && !(is_cluster_wide && reason == ReportReason::PodsWithoutProxy);
     if kind == Accepted {
         own.obstacle = Some(rejected(text));
-    } else if kind == Enforced && !has(ReportReason::Audit) && NOT_ENFORCED_REASONS.into_iter().any(has) {
+    } else if kind == Enforced && !has(ReportReason::Audit) && NOT_ENFORCED_REASONS.into_iter().any(blocks) {
         own.not_enforced = Some(text);
     } else {
         own.warnings.push(text);
@@ -149,6 +164,7 @@ mod tests {
         for (kind, reason, is_enforced, warnings) in [
             ("Enforced", "Unencrypted,PodsWithoutProxy", false, 0),
             ("Enforced", "NoGateway", false, 0),
+            ("Enforced", "DenyMatchesNobody", false, 0),
             ("Enforced", "Audit,PodsWithoutProxy", true, 1),
             ("Enforced", "Unencrypted", true, 1),
             ("KeysReady", "FetchFailed", true, 1),
@@ -156,9 +172,19 @@ mod tests {
         ] {
             let mut own = OwnObject::default();
             let condition = ConditionDraft::new(kind, "False", reason, "details".to_owned());
-            add_condition(&mut own, &condition, ConfigSharing::NamesOnly);
+            add_condition(&mut own, &condition, false, ConfigSharing::NamesOnly);
             assert_eq!((own.not_enforced.is_none(), own.warnings.len()), (is_enforced, warnings), "{reason}");
             assert!(!format!("{own:?}").contains("details"));
+        }
+    }
+
+    #[test]
+    fn pods_without_a_proxy_are_a_warning_for_a_cluster_wide_policy() {
+        for (reason, is_enforced) in [("PodsWithoutProxy", true), ("PodsWithoutProxy,NotCaptured", false)] {
+            let mut own = OwnObject::default();
+            let condition = ConditionDraft::new("Enforced", "False", reason, String::new());
+            add_condition(&mut own, &condition, true, ConfigSharing::NamesOnly);
+            assert_eq!((own.not_enforced.is_none(), own.warnings.len()), (is_enforced, is_enforced.into()));
         }
     }
 }
