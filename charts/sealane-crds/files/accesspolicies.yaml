@@ -705,7 +705,7 @@ spec:
                     required: [lastTransitionTime, message, reason, status, type]
                     properties:
                       type:
-                        description: The condition type (Accepted, Enforced, CallersRefused, Shadowed).
+                        description: The condition type (Accepted, Enforced, ResolvedRefs, CallersRefused, Shadowed).
                         type: string
                         maxLength: 316
                       status:

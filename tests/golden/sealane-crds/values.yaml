@@ -1398,8 +1398,8 @@ data:
                           - Unknown
                           type: string
                         type:
-                          description: The condition type (Accepted, Enforced, CallersRefused,
-                            Shadowed).
+                          description: The condition type (Accepted, Enforced, ResolvedRefs,
+                            CallersRefused, Shadowed).
                           maxLength: 316
                           type: string
                       required:
