@@ -39,16 +39,19 @@ pub(super) async fn check_wait(
     expect(lab, federation, &glance, 7, &["AccessPolicy shop/other west pending 2/3"]).await?;
     gateway.signal(Signal::CONT)?;
     expect(lab, federation, &format!("{wait} --allow-unenforced"), 0, &[]).await?;
-    let no_target = sealane_object(
+    // It has another name, because no edit may add or remove a `targetRef`.
+    let no_target = manifest(
+        "sealane.dev/v1alpha1",
         "AccessPolicy",
+        "name: gateway",
         "{targetRef: {kind: Gateway, name: missing}, rules: [{addresses: [10.0.0.0/8]}]}",
     );
-    west.apply("other.access", &no_target)?;
+    west.apply("gateway.access", &no_target)?;
     draft(lab, &no_target)?;
     let not_enforced = ["west pending - Enforced=False (NoGateway", "--allow-unenforced"];
     expect(lab, federation, &glance, 7, &not_enforced).await?;
     expect(lab, federation, &format!("{wait} --allow-unenforced"), 0, &[]).await?;
-    west.remove("other.access")?;
+    west.remove("gateway.access")?;
 
     let folder = lab.directory("drafts")?;
     let export = |name: &str, annotations: &str| {
@@ -87,5 +90,7 @@ pub(super) async fn check_wait(
     west.apply("other.foreign", &sealane_object("ForeignService", "{type: Unknown}"))?;
     expect(lab, federation, "wait foreignservice/shop/other", 4, &["west rejected - spec.type"]).await?;
     let others = ["other.egress", "other.foreign"].into_iter();
-    others.chain(files.iter().map(|(name, _)| *name)).try_for_each(|name| west.remove(name))
+    others.chain(files.iter().map(|(name, _)| *name)).try_for_each(|name| west.remove(name))?;
+    // The agent applies the removal of a file after a delay, and later steps expect only the two other Services.
+    expect(lab, federation, "history --service shop/other", 0, &["west no longer exports shop/other"]).await
 }
