@@ -3623,7 +3623,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-be373b6e87
+  name: sealane-crds-ce21dc8abd
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
