@@ -6,7 +6,8 @@ mod verdicts;
 
 pub(super) use verdicts::check;
 
-use sealane_agent_model::index::ClusterIndex;
+use super::error::TrafficQueryError;
+use sealane_agent_model::index::{ClusterIndex, KindKnowledge};
 use sealane_agent_model::observed_calls::{
     BlindSpot, BlindSpotKind, CallRecord, ObservedCall, ObservedCaller, ObservedCalls, ObservedWorkload,
 };
@@ -202,6 +203,11 @@ impl<'a> CallCollector<'a> {
             .iter()
             .map(|(kind, names)| format!("{}: {kind}", name_list(names.iter().map(String::as_str))));
         self.answer.gaps.extend(gaps);
+        // The present EgressPolicies decide which calls go through an exit. The callers of exports do not depend on them.
+        if self.index.egress_knowledge == KindKnowledge::Unknown && !self.filter.only_exports {
+            self.answer.incomplete = true;
+            self.answer.gaps.insert(TrafficQueryError::UnknownEgressPolicies.to_string());
+        }
     }
 }
 

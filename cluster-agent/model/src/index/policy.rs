@@ -252,6 +252,7 @@ impl ClusterIndex {
             system: self.system.clone(),
             policies: self.policies.clone(),
             egress_policies: self.egress_policies.clone(),
+            egress_knowledge: self.egress_knowledge,
             ..ClusterIndex::default()
         };
         for (key, policy) in assumed {

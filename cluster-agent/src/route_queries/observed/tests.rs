@@ -122,3 +122,26 @@ fn an_overflow_or_an_outdated_proxy_makes_the_answer_incomplete() {
     let kinds = [BlindSpotKind::Overflow, BlindSpotKind::OutdatedProxy, BlindSpotKind::Unmeshed];
     assert_eq!(kinds.map(is_incomplete), [true, true, false]);
 }
+
+#[test]
+fn unknown_egress_policies_make_the_answer_incomplete_and_refuse_their_preview() {
+    for (knowledge, is_unknown) in
+        [(KindKnowledge::Complete, false), (KindKnowledge::Unused, false), (KindKnowledge::Unknown, true)]
+    {
+        let (mut index, filter) = (index(), CallFilter::default());
+        index.egress_knowledge = knowledge;
+        let answer = CallCollector::new(&index, &filter, false).collect(
+            &ObservedCalls::default(),
+            &BTreeSet::new(),
+            Millis(5),
+        );
+        let is_named = answer.gaps.iter().any(|gap| gap.contains("cannot list EgressPolicies"));
+        assert_eq!((answer.incomplete, is_named), (is_unknown, is_unknown), "{knowledge:?}");
+        let policies = index.only_policies_with(Vec::new());
+        let is_refused = |kind| {
+            let checked = check(&policies, &[], vec![policy(kind, &json!({"rules": []}))]);
+            matches!(checked, Err(TrafficQueryError::UnknownEgressPolicies))
+        };
+        assert_eq!(["EgressPolicy", "AccessPolicy"].map(is_refused), [is_unknown, false], "{knowledge:?}");
+    }
+}

@@ -4,7 +4,7 @@ use crate::route_queries::error::TrafficQueryError;
 use sealane_agent_model::index::policy::{
     AccessPolicyObject, PodLabels, PodMtlsMode, PodSelector, header_errors,
 };
-use sealane_agent_model::index::{ClusterIndex, IndexedEgressPolicy, IndexedPolicy};
+use sealane_agent_model::index::{ClusterIndex, IndexedEgressPolicy, IndexedPolicy, KindKnowledge};
 use sealane_api::access::AccessVerdict;
 use sealane_api::observed_calls::{
     CallVerdict, CallVerdicts, ExitChoice, MessageBudget, MtlsCaller, OutsidePeer, Peer, SeenCall, Workload,
@@ -91,6 +91,10 @@ impl AssumedPolicies {
             let object = AccessPolicyObject { header_flaws, ..serde_json::from_value(object)? };
             let (name, is_unused);
             if is_egress {
+                // The rules of a pod's policies add up, so no verdict follows from the assumed ones alone.
+                if present.egress_knowledge == KindKnowledge::Unknown {
+                    return Err(TrafficQueryError::UnknownEgressPolicies);
+                }
                 let (key, policy) = IndexedEgressPolicy::reduce(object, &mut errors)?;
                 name = format!("{EGRESS_POLICY} {key}");
                 is_unused = selects_nothing(key.namespace.as_str(), &policy.selector);
