@@ -5,10 +5,11 @@ mod foreign;
 mod gateway;
 mod grant;
 mod policy;
+mod policy_conditions;
 mod route;
 
 pub use foreign::ForeignSources;
-pub(super) use policy::add_policy_conditions;
+pub(super) use policy_conditions::add_policy_conditions;
 pub(super) use route::{obstacle, worst_condition};
 
 use super::object_key;

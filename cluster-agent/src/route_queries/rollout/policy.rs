@@ -1,31 +1,13 @@
-//! Reports the rollout of an AccessPolicy or an EgressPolicy.
+//! Reports the rollout of an AccessPolicy or an EgressPolicy. [`super::policy_conditions`] adds whether it is enforced.
 
 use super::{RolloutInputs, UNACKNOWLEDGED, generation, lagging, local_object, manifest, pod_key, rejected};
 use crate::proxy_api::applied_routes::ProxyRoutes;
-use crate::route_queries::ListSources;
-use sealane_agent_model::desired::ConditionDraft;
 use sealane_agent_model::index::policy::AccessPolicyObject;
-use sealane_agent_model::index::{IndexedEgressPolicy, IndexedObjectKey, IndexedPolicy, PolicyKey};
+use sealane_agent_model::index::{IndexedEgressPolicy, IndexedPolicy, PolicyKey};
 use sealane_api::agent_routes::{ObjectRollout, OwnObject, RoutingDocument};
-use sealane_core::diagnostics::report::{ConditionType, ReportReason};
 use sealane_proto::hello::FEATURE_EGRESS;
-use sealane_route::redact::ConfigSharing;
 use serde_json::Value;
-use std::cell::LazyCell;
-use std::sync::{Arc, PoisonError};
-
-/// The reasons why no proxy enforces a policy for something that it selects, or why a deny rule refuses nobody. The other reasons of
-/// `Enforced=False` leave a part of the traffic unrestricted, mostly by the author's choice, and are warnings.
-const NOT_ENFORCED_REASONS: [ReportReason; 8] = [
-    ReportReason::PodsWithoutProxy,
-    ReportReason::WorkerNotReady,
-    ReportReason::NotCaptured,
-    ReportReason::OutdatedProxies,
-    ReportReason::NoGateway,
-    ReportReason::NoExit,
-    ReportReason::DenyMatchesNobody,
-    ReportReason::DenyOnServicePort,
-];
+use std::sync::Arc;
 
 pub(super) fn check_access(
     inputs: &RolloutInputs<'_>,
@@ -93,98 +75,4 @@ fn has_content<P: PartialEq>(
     serde_json::from_str::<Value>(stored).is_ok_and(|stored| {
         stored == *wanted || parse(wanted).is_some_and(|wanted| Some(wanted) == parse(&stored))
     })
-}
-
-/// Adds the false conditions of the policies among `objects`. They are computed after the policies were read, so they describe
-/// no older version.
-pub(in crate::route_queries) fn add_policy_conditions(
-    objects: &mut [ObjectRollout],
-    keys: &[IndexedObjectKey],
-    sources: &ListSources,
-) {
-    // Each of these scans all pods.
-    let access = LazyCell::new(|| sources.access.clone().access_statuses());
-    let egress = LazyCell::new(|| sources.access.egress_statuses());
-    for (own, key) in
-        objects.iter_mut().zip(keys).filter_map(|(object, key)| Some((object.own.as_mut()?, key)))
-    {
-        let (key, status) = match key {
-            IndexedObjectKey::Policy(key) => (key, access.get(key)),
-            IndexedObjectKey::EgressPolicy(key) => (key, egress.get(key)),
-            _ => continue,
-        };
-        let is_cluster_wide = sources
-            .access
-            .index
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_system(key.namespace.as_str());
-        for condition in status.into_iter().flat_map(|status| &status.conditions) {
-            add_condition(own, condition, is_cluster_wide, sources.sharing);
-        }
-    }
-}
-
-fn add_condition(
-    own: &mut OwnObject,
-    condition: &ConditionDraft,
-    is_cluster_wide: bool,
-    sharing: ConfigSharing,
-) {
-    use ConditionType::{Accepted, AuthorizerReady, Enforced, KeysReady, ResolvedRefs};
-    let ConditionDraft { kind, status, reason, message } = condition;
-    let Some(kind) = [Accepted, Enforced, ResolvedRefs, KeysReady, AuthorizerReady]
-        .into_iter()
-        .find(|known| known.as_str() == *kind && *status == "False")
-    else {
-        return;
-    };
-    let details = if sharing == ConfigSharing::NamesOnly { String::new() } else { format!(": {message}") };
-    let text = format!("{}=False ({reason}){details}", kind.as_str());
-    let has = |wanted: ReportReason| {
-        wanted.condition().is_some_and(|it| reason.split(',').any(|one| one == it.reason))
-    };
-    // A cluster-wide policy also selects pods that can have no proxy, such as those of kube-system.
-    let blocks = |reason| has(reason) && !(is_cluster_wide && reason == ReportReason::PodsWithoutProxy);
-    if kind == Accepted {
-        own.obstacle = Some(rejected(text));
-    } else if kind == Enforced && !has(ReportReason::Audit) && NOT_ENFORCED_REASONS.into_iter().any(blocks) {
-        own.not_enforced = Some(text);
-    } else {
-        own.warnings.push(text);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_policy_without_a_proxy_is_not_enforced_and_other_gaps_are_warnings() {
-        for (kind, reason, is_enforced, warnings) in [
-            ("Enforced", "Unencrypted,PodsWithoutProxy", false, 0),
-            ("Enforced", "NoGateway", false, 0),
-            ("Enforced", "DenyMatchesNobody", false, 0),
-            ("Enforced", "Audit,PodsWithoutProxy", true, 1),
-            ("Enforced", "Unencrypted", true, 1),
-            ("KeysReady", "FetchFailed", true, 1),
-            ("CallersRefused", "NoCallers", true, 0),
-        ] {
-            let mut own = OwnObject::default();
-            let condition = ConditionDraft::new(kind, "False", reason, "details".to_owned());
-            add_condition(&mut own, &condition, false, ConfigSharing::NamesOnly);
-            assert_eq!((own.not_enforced.is_none(), own.warnings.len()), (is_enforced, warnings), "{reason}");
-            assert!(!format!("{own:?}").contains("details"));
-        }
-    }
-
-    #[test]
-    fn pods_without_a_proxy_are_a_warning_for_a_cluster_wide_policy() {
-        for (reason, is_enforced) in [("PodsWithoutProxy", true), ("PodsWithoutProxy,NotCaptured", false)] {
-            let mut own = OwnObject::default();
-            let condition = ConditionDraft::new("Enforced", "False", reason, String::new());
-            add_condition(&mut own, &condition, true, ConfigSharing::NamesOnly);
-            assert_eq!((own.not_enforced.is_none(), own.warnings.len()), (is_enforced, is_enforced.into()));
-        }
-    }
 }

@@ -59,6 +59,13 @@ impl RequestedObjects {
         if documents.is_empty() && request.revision.is_none() {
             return Err("nothing to check: give objects, manifests or a revision".to_owned());
         }
+        if request.generation.is_some()
+            && let Some(document) = documents.iter().find(|document| !has_generation(document))
+        {
+            return Err(format!(
+                "{document}: agents track no generation for this kind. Omit --generation, or wait for the content of its file with -f"
+            ));
+        }
         documents.sort_by_key(support);
         Ok(RequestedObjects { documents, skipped })
     }
@@ -72,6 +79,11 @@ impl RequestedObjects {
         let (objects, other_objects) = self.documents.split_at(self.counts().of_old_agent);
         RouteQuery::Rollout { objects: objects.to_vec(), other_objects: other_objects.to_vec(), revision }
     }
+}
+
+/// Secrets and ConfigMaps have no `metadata.generation`, and agents do not store that of a ReferenceGrant.
+fn has_generation(document: &RoutingDocument) -> bool {
+    !matches!(Kind::parse(&document.kind), Some(Kind::ReferenceGrant | Kind::Secret | Kind::ConfigMap))
 }
 
 fn support(document: &RoutingDocument) -> Option<RolloutSupport> {

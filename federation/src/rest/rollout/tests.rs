@@ -310,3 +310,15 @@ fn an_export_is_in_force_when_the_servers_and_all_importers_have_it() {
     let refused = StoredExport { refusal: Some("no grant".to_owned()), ..stored.clone() };
     assert!(check(&settings, &refused, None).starts_with("west Rejected no grant"));
 }
+
+#[test]
+fn a_generation_is_refused_for_a_kind_that_agents_track_none_of() {
+    let is_refused = |kind: &str, generation| {
+        let request =
+            RolloutRequest { objects: vec![format!("{kind}/shop/a")], generation, ..Default::default() };
+        RequestedObjects::of(&request).is_err_and(|error| error.contains("no generation"))
+    };
+    let kinds = ["referencegrant", "secret", "configmap", "httproute"];
+    assert_eq!(kinds.map(|kind| is_refused(kind, Some(2))), [true, true, true, false]);
+    assert_eq!(kinds.map(|kind| is_refused(kind, None)), [false; 4]);
+}
