@@ -47,7 +47,7 @@ struct ValidationReport {
     /// Valid settings that have no effect, or that fail requests.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<ValidationError>,
-    /// The skipped objects that the agent may read.
+    /// The objects that the agent may read, and that were not checked completely.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unchecked: Vec<UncheckedObject>,
 }
@@ -60,7 +60,6 @@ struct UncheckedObject {
     reason: UncheckedReason,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn serialize_reason<S: serde::Serializer>(
     reason: &UncheckedReason,
     serializer: S,
@@ -108,7 +107,7 @@ impl ValidationReport {
             for (found, list) in
                 [(errors.unwrap_or_default(), &mut self.errors), (warnings, &mut self.warnings)]
             {
-                for (line, FieldError { field, reason }) in found {
+                for (line, FieldError { field, reason, .. }) in found {
                     let (file, object, field) =
                         (file.clone(), object.clone(), Some(field).filter(|f| !f.is_empty()));
                     list.push(ValidationError { file, line: Some(line), object, field, reason });
@@ -139,12 +138,12 @@ impl ValidationReport {
         let mut by_reason = BTreeMap::<_, Vec<String>>::new();
         for UncheckedObject { file, object, reason } in &self.unchecked {
             by_reason
-                .entry(*reason)
+                .entry(reason)
                 .or_default()
                 .push(object.clone().unwrap_or_else(|| format!("an object in {file}")));
         }
         by_reason.into_iter().map(|(reason, mut names)| {
-            if reason == UncheckedReason::BuiltInKind && names.len() > MAX_NAMED_BUILT_INS {
+            if *reason == UncheckedReason::BuiltInKind && names.len() > MAX_NAMED_BUILT_INS {
                 let more = names.drain(MAX_NAMED_BUILT_INS..).count();
                 names.push(format!("and {more} more"));
             }

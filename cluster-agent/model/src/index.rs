@@ -8,6 +8,7 @@ mod containers;
 mod endpoint_slice;
 mod endpoints;
 mod export;
+mod field_error;
 pub mod foreign;
 mod inbound_capture;
 mod ingress;
@@ -46,6 +47,7 @@ pub use endpoints::EndpointsPart;
 pub use export::{
     AllowedImporters, IMPORTERS_ANNOTATION, ServiceExport, ServiceExportObject, ServiceExportSpec,
 };
+pub use field_error::{FieldError, FieldErrorEffect, FieldErrors};
 pub use inbound_capture::{CaptureRequirement, INBOUND_CAPTURE_PORTS};
 pub use ingress::{IngressIndex, IngressSync, IngressVersions};
 pub use injection::PodInjectionState;
@@ -96,26 +98,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// An invalid field of an object.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {reason}")]
-pub struct FieldError {
-    /// The field, as a path from the object's root.
-    pub field: String,
-    /// Why the field is invalid.
-    pub reason: String,
-}
-
-impl FieldError {
-    /// An error in `field`.
-    pub fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
-        FieldError { field: field.into(), reason: reason.to_string() }
-    }
-}
-
-/// The invalid fields that were dropped so that the rest of the object applies.
-pub type FieldErrors = Vec<FieldError>;
 
 /// Converts the valid items of a list and records errors for the others. If none is valid, rejects the object, because its
 /// last valid version is better than an empty one.

@@ -14,9 +14,7 @@ mod status;
 
 pub use status::{SourceErrors, SourceReport, SourceStatusPublisher, SourceSyncState};
 
-use sealane_agent_model::index::{
-    IndexChange, IndexedEgressPolicy, IndexedPolicy, IngressSync, KindKnowledge,
-};
+use sealane_agent_model::index::{FieldError, IndexChange, IngressSync, KindKnowledge};
 use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::kind::Kind;
 use sealane_core::name::ServiceKey;
@@ -79,6 +77,16 @@ pub enum ProblemOutcome {
     Unused,
     /// The invalid part is dropped, and the rest of the object applies.
     LeftOut,
+    /// The policy applies, and allows nothing.
+    #[serde(rename = "left_out")]
+    PolicyInvalid,
+}
+
+impl ProblemOutcome {
+    /// The outcome of an error in an object that is not rejected.
+    fn of_field(error: &FieldError) -> Self {
+        if error.invalidates_policy() { Self::PolicyInvalid } else { Self::LeftOut }
+    }
 }
 
 impl SourceProblem {
@@ -105,9 +113,7 @@ impl SourceProblem {
         match self.outcome {
             ProblemOutcome::Refused => ReportEffect::LastValidVersion,
             ProblemOutcome::Unused => ReportEffect::ObjectUnused,
-            ProblemOutcome::LeftOut if invalid_policy_cause(&self.reason).is_some() => {
-                ReportEffect::PolicyInvalid
-            }
+            ProblemOutcome::PolicyInvalid => ReportEffect::PolicyInvalid,
             ProblemOutcome::LeftOut => ReportEffect::PartIgnored,
         }
     }
@@ -118,13 +124,6 @@ impl SourceProblem {
             ObjectReport::new(object, &self.field, ReportReason::Invalid, self.effect(), self.reason.clone());
         ObjectReport { file: Some(self.file.clone()), ..report }
     }
-}
-
-/// An error's reason without its effect; `None` unless the error makes a whole policy invalid.
-fn invalid_policy_cause(reason: &str) -> Option<&str> {
-    let suffixes = [IndexedPolicy::INVALID_POLICY_SUFFIX, IndexedEgressPolicy::INVALID_POLICY_SUFFIX];
-    let cause = suffixes.into_iter().find_map(|suffix| reason.strip_suffix(suffix))?;
-    Some(cause.trim_end_matches(IndexedPolicy::DENY_ALL_NOTE))
 }
 
 /// Describes the problems of one object. The least important part comes last, because long messages are truncated.
@@ -157,6 +156,7 @@ pub const EVENT_QUEUE_CAPACITY: usize = 64;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_agent_model::index::FieldErrorEffect;
     use sealane_proto::service_errors;
 
     fn problem(service: &str, field: &str, reason: &str) -> SourceProblem {
@@ -173,9 +173,17 @@ mod tests {
 
     #[test]
     fn invalid_field_of_a_policy_is_not_described_as_left_out() {
-        let mut invalid = problem("shop/cart", "spec.rules", IndexedPolicy::INVALID_POLICY_SUFFIX);
-        invalid.outcome = ProblemOutcome::LeftOut;
+        let error = FieldError::new("spec.rules", "is no list");
+        let error = FieldError { effect: FieldErrorEffect::PolicyAdmitsNobody, ..error };
+        let mut invalid = problem("shop/cart", &error.field, &error.message());
+        invalid.outcome = ProblemOutcome::of_field(&error);
         assert!(invalid.message().ends_with(": the whole policy is invalid)"));
+        assert_eq!(serde_json::json!(invalid.outcome), "left_out");
+        // The text does not decide.
+        assert_eq!(
+            ProblemOutcome::of_field(&FieldError::new("spec", error.message())),
+            ProblemOutcome::LeftOut
+        );
     }
 
     #[test]

@@ -34,6 +34,17 @@ pub enum WhileUnknown {
     GatewaysWait,
 }
 
+/// What the objects of a kind are to Sealane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KindRole {
+    /// They describe the cluster. Kubernetes validates them, except for Sealane's labels and annotations.
+    Inventory,
+    /// They configure Sealane.
+    Config,
+    /// The agent's source does not read them.
+    Other,
+}
+
 struct KindRow {
     name: &'static str,
     plural: &'static str,
@@ -41,6 +52,7 @@ struct KindRow {
     resource: &'static str,
     versions: &'static [&'static str],
     scope: KindScope,
+    role: KindRole,
     /// `None` for a kind that the agent's source does not watch.
     watch: Option<(KindRequirement, WhileUnknown)>,
 }
@@ -49,7 +61,7 @@ macro_rules! kinds {
     (@watch) => { None };
     (@watch $requirement:ident $unknown:ident) => { Some((KindRequirement::$requirement, WhileUnknown::$unknown)) };
     ($(
-        $variant:ident: $name:literal, $plural:literal $(in $group:literal)?, $versions:expr, $scope:ident
+        $variant:ident: $name:literal, $plural:literal $(in $group:literal)?, $versions:expr, $scope:ident, $role:ident
         $(, $requirement:ident, $unknown:ident)?;
     )*) => {
         /// A Kubernetes kind.
@@ -71,6 +83,7 @@ macro_rules! kinds {
                         resource: concat!($plural $(, ".", $group)?),
                         versions: &$versions,
                         scope: KindScope::$scope,
+                        role: KindRole::$role,
                         watch: kinds!(@watch $($requirement $unknown)?),
                     },)*
                 }
@@ -79,40 +92,40 @@ macro_rules! kinds {
     };
 }
 
-// Name, plural and group, versions in order of preference, scope. For a watched kind also its requirement, and what waits for it.
+// Name, plural and group, versions in order of preference, scope, role. For a watched kind also its requirement, and what waits for it.
 kinds! {
-    Namespace: "Namespace", "namespaces", ["v1"], Cluster, Required, AgentWaits;
-    Node: "Node", "nodes", ["v1"], Cluster, Required, AgentWaits;
-    ServiceExport: "ServiceExport", "serviceexports" in "multicluster.x-k8s.io", ["v1beta1", "v1alpha1"], Namespaced, Required, AgentWaits;
-    Service: "Service", "services", ["v1"], Namespaced, Required, AgentWaits;
-    EndpointSlice: "EndpointSlice", "endpointslices" in "discovery.k8s.io", ["v1"], Namespaced, Required, AgentWaits;
-    Pod: "Pod", "pods", ["v1"], Namespaced, Required, AgentWaits;
-    AccessPolicy: "AccessPolicy", "accesspolicies" in "sealane.dev", ["v1alpha1"], Namespaced, OptionalCrd, AgentWaits;
-    EgressPolicy: "EgressPolicy", "egresspolicies" in "sealane.dev", ["v1alpha1"], Namespaced, Extension, NewPodsWait;
-    GrpcRoute: "GRPCRoute", "grpcroutes" in "gateway.networking.k8s.io", ["v1"], Namespaced, Extension, AgentWaits;
-    HttpRoute: "HTTPRoute", "httproutes" in "gateway.networking.k8s.io", ["v1"], Namespaced, Extension, AgentWaits;
-    TlsRoute: "TLSRoute", "tlsroutes" in "gateway.networking.k8s.io", ["v1", "v1alpha3", "v1alpha2"], Namespaced, Extension, AgentWaits;
-    TcpRoute: "TCPRoute", "tcproutes" in "gateway.networking.k8s.io", ["v1", "v1alpha2"], Namespaced, Extension, AgentWaits;
-    TrafficPolicy: "TrafficPolicy", "trafficpolicies" in "sealane.dev", ["v1alpha1"], Namespaced, Extension, AgentWaits;
-    ReferenceGrant: "ReferenceGrant", "referencegrants" in "gateway.networking.k8s.io", ["v1", "v1beta1"], Namespaced, Extension, AgentWaits;
-    ForeignMesh: "ForeignMesh", "foreignmeshes" in "sealane.dev", ["v1alpha1"], Namespaced, Extension, AgentWaits;
-    ForeignService: "ForeignService", "foreignservices" in "sealane.dev", ["v1alpha1"], Namespaced, Extension, AgentWaits;
-    GatewayClass: "GatewayClass", "gatewayclasses" in "gateway.networking.k8s.io", ["v1"], Cluster, Extension, GatewaysWait;
-    Gateway: "Gateway", "gateways" in "gateway.networking.k8s.io", ["v1"], Namespaced, Extension, GatewaysWait;
-    ListenerSet: "ListenerSet", "listenersets" in "gateway.networking.k8s.io", ["v1"], Namespaced, Extension, GatewaysWait;
-    BackendTlsPolicy: "BackendTLSPolicy", "backendtlspolicies" in "gateway.networking.k8s.io", ["v1", "v1alpha3"], Namespaced, Extension, GatewaysWait;
-    Secret: "Secret", "secrets", ["v1"], Namespaced, Extension, GatewaysWait;
-    ConfigMap: "ConfigMap", "configmaps", ["v1"], Namespaced, Extension, GatewaysWait;
-    Endpoints: "Endpoints", "endpoints", ["v1"], Namespaced;
-    ServiceImport: "ServiceImport", "serviceimports" in "multicluster.x-k8s.io", ["v1beta1", "v1alpha1"], Namespaced;
-    ClusterProperty: "ClusterProperty", "clusterproperties" in "about.k8s.io", ["v1beta1", "v1alpha1"], Cluster;
-    Lease: "Lease", "leases" in "coordination.k8s.io", ["v1"], Namespaced;
-    ServiceAccount: "ServiceAccount", "serviceaccounts", ["v1"], Namespaced;
-    Deployment: "Deployment", "deployments" in "apps", ["v1"], Namespaced;
-    StatefulSet: "StatefulSet", "statefulsets" in "apps", ["v1"], Namespaced;
-    DaemonSet: "DaemonSet", "daemonsets" in "apps", ["v1"], Namespaced;
-    ClusterRole: "ClusterRole", "clusterroles" in "rbac.authorization.k8s.io", ["v1"], Cluster;
-    ClusterRoleBinding: "ClusterRoleBinding", "clusterrolebindings" in "rbac.authorization.k8s.io", ["v1"], Cluster;
+    Namespace: "Namespace", "namespaces", ["v1"], Cluster, Inventory, Required, AgentWaits;
+    Node: "Node", "nodes", ["v1"], Cluster, Inventory, Required, AgentWaits;
+    ServiceExport: "ServiceExport", "serviceexports" in "multicluster.x-k8s.io", ["v1beta1", "v1alpha1"], Namespaced, Config, Required, AgentWaits;
+    Service: "Service", "services", ["v1"], Namespaced, Inventory, Required, AgentWaits;
+    EndpointSlice: "EndpointSlice", "endpointslices" in "discovery.k8s.io", ["v1"], Namespaced, Inventory, Required, AgentWaits;
+    Pod: "Pod", "pods", ["v1"], Namespaced, Inventory, Required, AgentWaits;
+    AccessPolicy: "AccessPolicy", "accesspolicies" in "sealane.dev", ["v1alpha1"], Namespaced, Config, OptionalCrd, AgentWaits;
+    EgressPolicy: "EgressPolicy", "egresspolicies" in "sealane.dev", ["v1alpha1"], Namespaced, Config, Extension, NewPodsWait;
+    GrpcRoute: "GRPCRoute", "grpcroutes" in "gateway.networking.k8s.io", ["v1"], Namespaced, Config, Extension, AgentWaits;
+    HttpRoute: "HTTPRoute", "httproutes" in "gateway.networking.k8s.io", ["v1"], Namespaced, Config, Extension, AgentWaits;
+    TlsRoute: "TLSRoute", "tlsroutes" in "gateway.networking.k8s.io", ["v1", "v1alpha3", "v1alpha2"], Namespaced, Config, Extension, AgentWaits;
+    TcpRoute: "TCPRoute", "tcproutes" in "gateway.networking.k8s.io", ["v1", "v1alpha2"], Namespaced, Config, Extension, AgentWaits;
+    TrafficPolicy: "TrafficPolicy", "trafficpolicies" in "sealane.dev", ["v1alpha1"], Namespaced, Config, Extension, AgentWaits;
+    ReferenceGrant: "ReferenceGrant", "referencegrants" in "gateway.networking.k8s.io", ["v1", "v1beta1"], Namespaced, Config, Extension, AgentWaits;
+    ForeignMesh: "ForeignMesh", "foreignmeshes" in "sealane.dev", ["v1alpha1"], Namespaced, Config, Extension, AgentWaits;
+    ForeignService: "ForeignService", "foreignservices" in "sealane.dev", ["v1alpha1"], Namespaced, Config, Extension, AgentWaits;
+    GatewayClass: "GatewayClass", "gatewayclasses" in "gateway.networking.k8s.io", ["v1"], Cluster, Config, Extension, GatewaysWait;
+    Gateway: "Gateway", "gateways" in "gateway.networking.k8s.io", ["v1"], Namespaced, Config, Extension, GatewaysWait;
+    ListenerSet: "ListenerSet", "listenersets" in "gateway.networking.k8s.io", ["v1"], Namespaced, Config, Extension, GatewaysWait;
+    BackendTlsPolicy: "BackendTLSPolicy", "backendtlspolicies" in "gateway.networking.k8s.io", ["v1", "v1alpha3"], Namespaced, Config, Extension, GatewaysWait;
+    Secret: "Secret", "secrets", ["v1"], Namespaced, Config, Extension, GatewaysWait;
+    ConfigMap: "ConfigMap", "configmaps", ["v1"], Namespaced, Config, Extension, GatewaysWait;
+    Endpoints: "Endpoints", "endpoints", ["v1"], Namespaced, Inventory;
+    ServiceImport: "ServiceImport", "serviceimports" in "multicluster.x-k8s.io", ["v1beta1", "v1alpha1"], Namespaced, Other;
+    ClusterProperty: "ClusterProperty", "clusterproperties" in "about.k8s.io", ["v1beta1", "v1alpha1"], Cluster, Other;
+    Lease: "Lease", "leases" in "coordination.k8s.io", ["v1"], Namespaced, Other;
+    ServiceAccount: "ServiceAccount", "serviceaccounts", ["v1"], Namespaced, Other;
+    Deployment: "Deployment", "deployments" in "apps", ["v1"], Namespaced, Other;
+    StatefulSet: "StatefulSet", "statefulsets" in "apps", ["v1"], Namespaced, Other;
+    DaemonSet: "DaemonSet", "daemonsets" in "apps", ["v1"], Namespaced, Other;
+    ClusterRole: "ClusterRole", "clusterroles" in "rbac.authorization.k8s.io", ["v1"], Cluster, Other;
+    ClusterRoleBinding: "ClusterRoleBinding", "clusterrolebindings" in "rbac.authorization.k8s.io", ["v1"], Cluster, Other;
 }
 
 /// The API groups of the table that CRDs define.
@@ -195,7 +208,13 @@ impl Kind {
     /// Whether the agent reads the kind from manifests. An API server mirrors Endpoints to EndpointSlices, but files do not.
     #[must_use]
     pub fn is_read_from_manifests(self) -> bool {
-        self.is_watched() || self == Kind::Endpoints
+        !matches!(self.row().role, KindRole::Other)
+    }
+
+    /// Whether the objects describe the cluster, as Services and Pods do, instead of configuring Sealane.
+    #[must_use]
+    pub const fn is_inventory(self) -> bool {
+        matches!(self.row().role, KindRole::Inventory)
     }
 }
 
@@ -214,6 +233,13 @@ mod tests {
         for kind in Kind::ALL {
             assert_eq!(Kind::parse(kind.name()), Some(kind));
             assert!(!kind.versions().is_empty(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn manifests_hold_the_watched_kinds_and_endpoints() {
+        for kind in Kind::ALL {
+            assert_eq!(kind.is_read_from_manifests(), kind.is_watched() || kind == Kind::Endpoints, "{kind}");
         }
     }
 

@@ -83,7 +83,7 @@ pub struct MeshAddArgs {
 pub async fn run(args: &MeshAddArgs, format: OutputFormat) -> Result<()> {
     let given = args.roots.as_deref().map(read_roots).transpose()?;
     let mut object = object(args, given.as_ref());
-    let spec = ForeignMeshSpec::parse(&object["spec"]).map_err(|FieldError { field, reason }| {
+    let spec = ForeignMeshSpec::parse(&object["spec"]).map_err(|FieldError { field, reason, .. }| {
         anyhow!("{}: {reason}", FLAGS.iter().find(|(own, _)| *own == field).map_or(&*field, |(_, flag)| flag))
     })?;
     let mut roots = spec.first_roots().to_vec();

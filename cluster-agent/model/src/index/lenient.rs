@@ -41,7 +41,7 @@ impl DroppedFields {
     pub fn merge_errors(self, found: FieldErrors) -> FieldErrors {
         let remapped: FieldErrors = found
             .into_iter()
-            .map(|flaw| FieldError { field: self.original_path(&flaw.field), reason: flaw.reason })
+            .map(|flaw| FieldError { field: self.original_path(&flaw.field), ..flaw })
             .collect();
         [self.errors, remapped].concat()
     }

@@ -50,21 +50,21 @@ impl ParsedObject {
         part: Result<Option<IndexedObject>, FieldError>,
         field_errors: FieldErrors,
     ) -> Self {
-        let problem = |FieldError { field, reason }, outcome| SourceProblem {
+        let problem = |error: &FieldError, outcome| SourceProblem {
             file: kind.resource().to_owned(),
             document: 0,
             object: Some(name.to_string()),
             service: service.clone(),
-            field,
-            reason,
+            field: error.field.clone(),
+            reason: error.message(),
             outcome,
         };
         let (part, problems) = match part {
             Ok(part) => {
-                let left_out = field_errors.into_iter().map(|flaw| problem(flaw, ProblemOutcome::LeftOut));
-                (Some(part), left_out.collect())
+                let problems = field_errors.iter().map(|flaw| problem(flaw, ProblemOutcome::of_field(flaw)));
+                (Some(part), problems.collect())
             }
-            Err(flaw) => (None, vec![problem(flaw, ProblemOutcome::Refused)]),
+            Err(flaw) => (None, vec![problem(&flaw, ProblemOutcome::Refused)]),
         };
         ParsedObject { version: version.into(), part, problems, name }
     }

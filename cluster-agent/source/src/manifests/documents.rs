@@ -221,7 +221,7 @@ pub(super) fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
         ParsedDocument::Invalid { about, service, field, reason }
             if about.may_be_secret() && may_hold_key(text) =>
         {
-            let FieldError { field, reason } = without_excerpt(text, FieldError { field, reason });
+            let FieldError { field, reason, .. } = without_excerpt(text, FieldError::new(field, reason));
             ParsedDocument::Invalid { about, service, field, reason }
         }
         parsed => parsed,
@@ -642,7 +642,7 @@ impl DocumentHeader {
     }
 
     /// Marks the document as invalid with this error.
-    fn invalid_document(&self, FieldError { field, reason }: FieldError) -> ParsedDocument {
+    fn invalid_document(&self, FieldError { field, reason, .. }: FieldError) -> ParsedDocument {
         let about = self.subject();
         let service = match &about {
             DocumentSubject::Object(IndexedObjectKey::Slice(key)) => {

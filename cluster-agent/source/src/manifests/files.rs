@@ -453,7 +453,9 @@ impl ManifestDirectory {
             let what = match p.outcome {
                 ProblemOutcome::Refused => "invalid manifest: its last valid version stays in effect",
                 ProblemOutcome::Unused => "invalid manifest: its object has no earlier valid version",
-                ProblemOutcome::LeftOut => "an invalid part of a manifest is ignored",
+                ProblemOutcome::LeftOut | ProblemOutcome::PolicyInvalid => {
+                    "an invalid part of a manifest is ignored"
+                }
             };
             tracing::warn!(file, document, object, field, reason, "{what}");
         }
@@ -496,7 +498,7 @@ impl ManifestDirectory {
 
     /// The problem of a Pod that a label asks to mesh, but that has no inbound port. The label may be in another file.
     fn inbound_port_problem(&self, object: &IndexedObject) -> Option<SourceProblem> {
-        let FieldError { field, reason } = mesh::missing_inbound_port(object, &self.sent)?;
+        let FieldError { field, reason, .. } = mesh::missing_inbound_port(object, &self.sent)?;
         let key = object.key();
         let name = self.effective_owner(self.owners.get(&key)?)?;
         Some(SourceProblem {
@@ -564,7 +566,8 @@ fn parsed(
     let mut keep = RetainedObjects::default();
     refuse_unsafe_updates(&mut documents, &before);
     for (at, within, document) in documents {
-        let problem = |object: Option<String>, service, FieldError { field, reason }, outcome| {
+        let problem = |object: Option<String>, service, error: FieldError, outcome| {
+            let (reason, field) = (error.message(), error.field);
             let dot = if within.is_empty() || field.is_empty() { "" } else { "." };
             let (file, field) = (name.to_owned(), format!("{within}{dot}{field}"));
             SourceProblem { file, document: at, object, service, field, reason, outcome }
@@ -572,8 +575,10 @@ fn parsed(
         match refuse_unknown_mesh_label(document, &before) {
             ParsedDocument::Valid(part, field_errors) => {
                 let (object, service) = (part.key().to_string(), part.service());
-                let to_problem =
-                    |flaw| problem(Some(object.clone()), service.clone(), flaw, ProblemOutcome::LeftOut);
+                let to_problem = |flaw: FieldError| {
+                    let outcome = ProblemOutcome::of_field(&flaw);
+                    problem(Some(object.clone()), service.clone(), flaw, outcome)
+                };
                 match file.parts.entry(part.key()) {
                     Entry::Occupied(first) if *first.get() == part => {}
                     Entry::Occupied(_) => {
@@ -610,7 +615,7 @@ fn parsed(
                     DocumentSubject::Other(object) => Some(object),
                     DocumentSubject::Named(_) | DocumentSubject::Unknown => None,
                 };
-                file.problems.push(problem(object, service, FieldError { field, reason }, outcome));
+                file.problems.push(problem(object, service, FieldError::new(field, reason), outcome));
             }
         }
     }
@@ -629,7 +634,7 @@ fn refuse_unknown_mesh_label(
     before: &BTreeMap<IndexedObjectKey, IndexedObject>,
 ) -> ParsedDocument {
     if let ParsedDocument::Valid(part, _) = &document
-        && let Some(FieldError { field, reason }) = mesh::label_error(part)
+        && let Some(FieldError { field, reason, .. }) = mesh::label_error(part)
         && before.get(&part.key()).is_some_and(|earlier| mesh::label_error(earlier).is_none())
     {
         return ParsedDocument::Invalid {

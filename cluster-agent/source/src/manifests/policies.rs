@@ -5,7 +5,7 @@
 
 use super::documents::{DocumentSubject, LocatedDocument, ParsedDocument};
 use super::rejected_denies::covers;
-use crate::{SourceEvent, invalid_policy_cause};
+use crate::SourceEvent;
 use sealane_agent_model::index::{FieldError, IndexedObject, IndexedObjectKey};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +80,7 @@ pub(super) fn refuse_unsafe_updates(
                 .or_else(|| is_noop.then(|| FieldError::new("spec", "has neither rules nor mtls"))),
             _ => None,
         };
-        if let Some(FieldError { field, reason }) = rejection {
+        if let Some(FieldError { field, reason, .. }) = rejection {
             documents[at].2 =
                 ParsedDocument::Invalid { about: DocumentSubject::Object(key), service: None, field, reason };
         }
@@ -111,8 +111,8 @@ fn unsafe_update(
 fn first_policy_error(field_errors: &[FieldError], wanted: impl Fn(&str) -> bool) -> Option<FieldError> {
     field_errors
         .iter()
-        .filter(|flaw| wanted(&flaw.field))
-        .find_map(|flaw| Some(FieldError::new(&flaw.field, invalid_policy_cause(&flaw.reason)?)))
+        .find(|flaw| flaw.invalidates_policy() && wanted(&flaw.field))
+        .map(|flaw| FieldError::new(&flaw.field, &flaw.reason))
 }
 
 #[cfg(test)]

@@ -82,9 +82,10 @@ impl UntypedObject<'_> {
         self.locate(FieldError::new(field, "")).0
     }
 
-    /// Finds an error's line in the file, and makes its field and reason relative to the file.
+    /// Finds an error's line in the file, and makes its field and reason relative to the file. The reason includes the effect.
     #[must_use]
-    pub fn locate(&self, FieldError { field, reason }: FieldError) -> (usize, FieldError) {
+    pub fn locate(&self, error: FieldError) -> (usize, FieldError) {
+        let (reason, field) = (error.message(), error.field);
         let piece = &self.piece;
         let lines = |text| self.field_lines.get_or_init(|| FieldLines::of(text));
         let first_line = || {
@@ -101,6 +102,6 @@ impl UntypedObject<'_> {
         } else {
             reason
         };
-        (piece.lines + line, FieldError { field, reason })
+        (piece.lines + line, FieldError::new(field, reason))
     }
 }

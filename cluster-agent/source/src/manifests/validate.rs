@@ -5,6 +5,7 @@
 
 mod between_objects;
 mod gateways;
+mod metadata;
 
 use super::documents::{ParsedDocument, parse_document};
 use super::untyped_objects::UntypedObject;
@@ -38,25 +39,30 @@ pub struct ValidatedObject {
     pub errors: Option<Vec<(usize, FieldError)>>,
     /// The findings about an object without errors, with their lines.
     pub warnings: Vec<(usize, FieldError)>,
-    /// Why a skipped object was not checked, although the agent may read it.
+    /// Why the object or a part of it was not checked, although the agent may read it.
     pub unchecked: Option<UncheckedReason>,
 }
 
-/// Why an object of a kind that the agent reads cannot be checked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Why an object that the agent may read, or a part of it, cannot be checked.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UncheckedReason {
     /// Only a Gateway of Sealane would make the object Sealane's.
     NoGateway,
-    /// The agent's rules for a Service, a Pod or the like apply only to manifest clusters.
+    /// The agent's rules for a Service, a Pod or the like apply only to manifest clusters. Sealane's labels and annotations are checked.
     BuiltInKind,
+    /// The object or its pod template has these labels and annotations of Sealane, whose values are not checked.
+    MetadataKeys(Vec<String>),
 }
 
 impl std::fmt::Display for UncheckedReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::NoGateway => "belongs to no Gateway of Sealane in these files",
-            Self::BuiltInKind => "Kubernetes validates this kind",
-        })
+        match self {
+            Self::NoGateway => f.write_str("belongs to no Gateway of Sealane in these files"),
+            Self::BuiltInKind => {
+                f.write_str("only Sealane's labels and annotations are checked for this kind")
+            }
+            Self::MetadataKeys(keys) => write!(f, "no offline check for {}", keys.join(", ")),
+        }
     }
 }
 
@@ -125,56 +131,49 @@ fn check_object(
     extra: ExtraCheck,
 ) -> ValidatedObject {
     let whole = &object.whole;
-    let errors = check(gateways.check(object.parsed.clone()), whole, extra);
-    let is_read = matches!(object.parsed, ParsedDocument::Valid(..));
-    let unchecked = if is_built_in(whole) {
-        Some(UncheckedReason::BuiltInKind)
+    let (errors, unchecked) = if is_inventory(whole) {
+        let (errors, keys) = metadata::check(&object.parsed, whole);
+        let reason =
+            if keys.is_empty() { UncheckedReason::BuiltInKind } else { UncheckedReason::MetadataKeys(keys) };
+        let is_named = errors.is_empty() || reason != UncheckedReason::BuiltInKind;
+        (Some(errors).filter(|errors| !errors.is_empty()), is_named.then_some(reason))
     } else {
-        is_read.then_some(UncheckedReason::NoGateway)
+        let errors = check(gateways.check(object.parsed.clone()), whole, extra);
+        let unchecked = errors.is_none().then(|| skip_reason(object)).flatten();
+        (errors, unchecked)
     };
     ValidatedObject {
         object: display_name(whole),
-        unchecked: unchecked.filter(|_| errors.is_none()),
+        unchecked,
         errors: errors.map(|errors| errors.into_iter().map(|error| object.text.locate(error)).collect()),
-        warnings: Vec::new(),
+        warnings: Vec::from_iter(target_namespace_warning(object).map(|warning| object.text.locate(warning))),
     }
 }
 
 /// Whether the agent reads the object as a fact about the cluster, and not as configuration.
-fn is_built_in(whole: &Value) -> bool {
-    let Some(kind) = whole["kind"].as_str().and_then(Kind::parse) else { return false };
-    let is_built_in = match kind {
-        Kind::Namespace | Kind::Node | Kind::Service | Kind::EndpointSlice | Kind::Pod | Kind::Endpoints => true,
-        // These are checked.
-        Kind::ServiceExport
-        | Kind::AccessPolicy
-        | Kind::EgressPolicy
-        | Kind::GrpcRoute
-        | Kind::HttpRoute
-        | Kind::TlsRoute
-        | Kind::TcpRoute
-        | Kind::TrafficPolicy
-        | Kind::ReferenceGrant
-        | Kind::ForeignMesh
-        | Kind::ForeignService
-        | Kind::GatewayClass
-        | Kind::Gateway
-        | Kind::ListenerSet
-        | Kind::BackendTlsPolicy
-        | Kind::Secret
-        | Kind::ConfigMap
-        // The agent's source does not read these.
-        | Kind::ServiceImport
-        | Kind::ClusterProperty
-        | Kind::Lease
-        | Kind::ServiceAccount
-        | Kind::Deployment
-        | Kind::StatefulSet
-        | Kind::DaemonSet
-        | Kind::ClusterRole
-        | Kind::ClusterRoleBinding => false,
-    };
-    is_built_in && matches!(whole["apiVersion"].as_str(), Some("v1" | "discovery.k8s.io/v1"))
+fn is_inventory(whole: &Value) -> bool {
+    let has_version =
+        |kind: Kind| kind.versions().iter().any(|it| whole["apiVersion"] == kind.api_version(it));
+    whole["kind"].as_str().and_then(Kind::parse).is_some_and(|kind| kind.is_inventory() && has_version(kind))
+}
+
+/// Why a skipped object is named; `None` if it does not concern Sealane.
+fn skip_reason(object: &InputObject<'_>) -> Option<UncheckedReason> {
+    if matches!(object.parsed, ParsedDocument::Valid(..)) {
+        return Some(UncheckedReason::NoGateway);
+    }
+    let keys = metadata::pod_template_keys(&object.whole);
+    (!keys.is_empty()).then_some(UncheckedReason::MetadataKeys(keys))
+}
+
+/// The CRD has no `targetRef.namespace`. It is no error, because a manifest cluster accepts the policy's own namespace there.
+fn target_namespace_warning(object: &InputObject<'_>) -> Option<FieldError> {
+    let is_valid_policy = matches!(&object.parsed, ParsedDocument::Valid(IndexedObject::Policy(..), errors) if errors.is_empty());
+    (is_valid_policy && object.whole["spec"]["targetRef"].get("namespace").is_some()).then(|| {
+        let reason =
+            "Kubernetes refuses this field: remove it. The target is always in the policy's namespace";
+        FieldError::new("spec.targetRef.namespace", reason)
+    })
 }
 
 fn field_error(finding: ConfigFinding) -> FieldError {
@@ -208,11 +207,8 @@ fn display_name(whole: &Value) -> Option<String> {
 /// The errors of one object, or `None` to skip it.
 fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<FieldErrors> {
     let [version, kind] = ["apiVersion", "kind"].map(|name| whole[name].as_str().unwrap_or_default());
-    if is_built_in(whole) {
-        return None;
-    }
     match parsed {
-        ParsedDocument::Invalid { field, reason, .. } => Some(vec![FieldError { field, reason }]),
+        ParsedDocument::Invalid { field, reason, .. } => Some(vec![FieldError::new(field, reason)]),
         ParsedDocument::Valid(
             IndexedObject::Route(route) | IndexedObject::GatewayRoute(route),
             of_gateways,
@@ -492,6 +488,24 @@ spec:
             object("AccessPolicy", format!("rules: [{{http: {{ports: [80], token: {token}}}}}]"))
         };
         assert_eq!(["scope", "team"].map(access), [vec!["5 spec.rules[0]"], vec![]]);
+    }
+
+    #[test]
+    fn target_namespace_of_an_access_policy_is_a_warning_or_an_error() {
+        let policy = |namespace: &str| {
+            format!(
+                "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {{name: a, namespace: shop}}\n\
+                spec: {{targetRef: {{kind: Gateway, name: public{namespace}}}, rules: []}}"
+            )
+        };
+        let fields = |namespace| {
+            let object = validate(Path::new("-"), policy(namespace).into(), |_| None).unwrap().remove(0);
+            [object.errors.unwrap(), object.warnings]
+                .map(|found| String::from_iter(found.into_iter().map(|(_, it)| it.field)))
+        };
+        assert_eq!(fields(""), ["", ""]);
+        assert_eq!(fields(", namespace: shop"), ["", "spec.targetRef.namespace"]);
+        assert_eq!(fields(", namespace: pay"), ["spec.targetRef.namespace", ""]);
     }
 
     #[test]

@@ -24,7 +24,7 @@ fn parse<T: DeserializeOwned>(text: &str, options: serde_saphyr::Options) -> Res
         let error = error.without_snippet();
         let position = error.location().map(|l| (l.line(), l.column()));
         let field = position.map(|(line, _)| field_at(text, line)).unwrap_or_default();
-        FieldError { field, reason: error.render_with_formatter(&AuthorMessageFormatter) }
+        FieldError::new(field, error.render_with_formatter(&AuthorMessageFormatter))
     })
 }
 

@@ -9,7 +9,8 @@ use super::raw::{describe_spec_errors, parse_selector};
 use super::{AccessPolicyObject, PodLabels, PodSelector, PolicyKey};
 use crate::index::last_applied::spec_with_nulls;
 use crate::index::{
-    ClusterIndex, FieldError, FieldErrors, KindKnowledge, MeshChanges, name_of, namespace_of,
+    ClusterIndex, FieldError, FieldErrorEffect, FieldErrors, KindKnowledge, MeshChanges, name_of,
+    namespace_of,
 };
 use sealane_core::kind::Kind;
 use sealane_core::name::Namespace;
@@ -39,8 +40,6 @@ pub struct IndexedEgressPolicy {
 impl IndexedEgressPolicy {
     /// The Kubernetes kind.
     pub const KIND: &str = "EgressPolicy";
-    /// The suffix of every error that makes a policy invalid.
-    pub const INVALID_POLICY_SUFFIX: &str = "; until this is corrected the policy allows nothing";
 
     /// Reduces a policy. Outside its `spec` it has the fields of an AccessPolicy.
     ///
@@ -74,9 +73,8 @@ impl IndexedEgressPolicy {
             generation: meta.generation,
             spec: spec_json,
         };
-        field_errors.extend(found.into_iter().map(|FieldError { field, reason }| {
-            FieldError::new(field, format!("{reason}{}", Self::INVALID_POLICY_SUFFIX))
-        }));
+        let effect = FieldErrorEffect::PolicyAllowsNothing;
+        field_errors.extend(found.into_iter().map(|error| FieldError { effect, ..error }));
         Ok((key, policy))
     }
 }

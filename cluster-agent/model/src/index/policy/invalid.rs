@@ -12,11 +12,6 @@ use serde_json::Value;
 use std::sync::Arc;
 
 impl IndexedPolicy {
-    /// The suffix of every error that makes a policy invalid.
-    pub const INVALID_POLICY_SUFFIX: &str = "; until this is corrected the policy admits nobody";
-    /// What comes before that suffix if the policy is enforced and denies every caller.
-    pub const DENY_ALL_NOTE: &str = "; the policy may hold a deny, so it overrides all other policies";
-
     /// Whether the policy has a deny rule, or is invalid and may hold one.
     #[must_use]
     pub fn may_deny(&self) -> bool {

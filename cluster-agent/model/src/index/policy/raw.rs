@@ -6,7 +6,9 @@ use super::rule::RuleParser;
 use super::target::check_target_ref;
 use super::{IndexedPolicy, PodSelector, PolicyKey, PolicyTarget};
 use crate::index::last_applied::spec_with_nulls;
-use crate::index::{FieldError, FieldErrors, describe_parse_error, millis, name_of, namespace_of};
+use crate::index::{
+    FieldError, FieldErrorEffect, FieldErrors, describe_parse_error, millis, name_of, namespace_of,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_route::access::{AccessPolicy, PolicyMode};
 use sealane_route::spec::{AccessPolicySpec, FieldPath, PartialSpec};
@@ -74,10 +76,11 @@ impl IndexedPolicy {
         if !found.is_empty() {
             policy.invalidate(&key, mode, may_hold_deny);
         }
-        let note = if may_hold_deny && mode == PolicyMode::Enforce { Self::DENY_ALL_NOTE } else { "" };
-        field_errors.extend(found.into_iter().map(|FieldError { field, reason }| {
-            FieldError::new(field, format!("{reason}{note}{}", IndexedPolicy::INVALID_POLICY_SUFFIX))
-        }));
+        let effect = match may_hold_deny && mode == PolicyMode::Enforce {
+            true => FieldErrorEffect::PolicyDeniesAll,
+            false => FieldErrorEffect::PolicyAdmitsNobody,
+        };
+        field_errors.extend(found.into_iter().map(|error| FieldError { effect, ..error }));
         Ok((key, policy))
     }
 }

@@ -122,12 +122,14 @@ pub(super) fn check_target_ref(
                 .error("must be Gateway or ForeignService; to protect pods, use podSelector"));
         }
     };
-    for (name, written, only) in
-        [("group", &reference.group, group), ("namespace", &reference.namespace, namespace.as_str())]
-    {
-        if written.as_deref().is_some_and(|written| written != only) {
-            return Err(path.field(name).error(format!("must be {only}, or be omitted")));
-        }
+    if reference.group.as_deref().is_some_and(|written| written != group) {
+        return Err(path.field("group").error(format!("must be {group}, or be omitted")));
+    }
+    // The CRD refuses this field. Released agents accept the policy's own namespace in manifests, so `validate` only warns about that.
+    if reference.namespace.as_deref().is_some_and(|written| written != namespace.as_str()) {
+        return Err(path
+            .field("namespace")
+            .error("must be omitted, because the target is always in the policy's namespace"));
     }
     if !reference.name.as_deref().is_some_and(is_target_name) {
         return Err(path.field("name").error(format!("must be the name of a {kind}")));

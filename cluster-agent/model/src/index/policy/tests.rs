@@ -138,7 +138,7 @@ fn invalid_policy_denies_all_and_reports_why() {
         let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
         assert_eq!(fields, [field]);
         assert!(
-            field_errors[0].reason.ends_with("; until this is corrected the policy admits nobody"),
+            field_errors[0].message().ends_with("; until this is corrected the policy admits nobody"),
             "{field_errors:?}"
         );
         assert!(policy.rules().is_empty() || policy.denies_all(), "{field}");

@@ -188,7 +188,7 @@ fn changes_of_the_watch_are_passed_on_once() {
 #[test]
 fn rejected_object_keeps_last_version_and_invalid_field_is_dropped() {
     let mut core = known();
-    let flaw = || FieldError { field: "metadata.x".to_owned(), reason: "is bad".to_owned() };
+    let flaw = || FieldError::new("metadata.x", "is bad");
     let problem = |outcome| SourceProblem {
         file: "namespaces".to_owned(),
         document: 0,

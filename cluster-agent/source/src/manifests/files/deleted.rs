@@ -51,7 +51,7 @@ impl ManifestDirectory {
 }
 
 fn may_hide_policy(problem: &SourceProblem) -> bool {
-    problem.outcome != ProblemOutcome::LeftOut
+    matches!(problem.outcome, ProblemOutcome::Refused | ProblemOutcome::Unused)
         && problem
             .object
             .as_ref()

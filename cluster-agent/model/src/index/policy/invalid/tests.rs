@@ -29,7 +29,7 @@ fn invalid_policy_denies_all_only_if_it_may_hold_a_deny() {
     ] {
         let (_, policy, errors) = reduce("shop/a", spec.clone());
         assert_eq!(policy.rules(), Vec::from_iter(denies_all.then(AccessRule::deny_all)), "{spec}");
-        assert_eq!(errors[0].reason.contains(IndexedPolicy::DENY_ALL_NOTE), denies_all, "{spec}");
+        assert_eq!(errors[0].message().contains("so it overrides all other policies"), denies_all, "{spec}");
     }
     let (_, audit, _) = reduce("shop/a", json!({"mode": "Audit", "rules": [{"deny": {}}]}));
     assert_eq!((audit.denies_all(), audit.mode()), (true, Some(PolicyMode::Audit)));
