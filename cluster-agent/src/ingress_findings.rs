@@ -11,6 +11,7 @@ use sealane_agent_ingress::workload_name;
 use sealane_agent_model::ingress::{GatewayUnavailable, IngressState};
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
@@ -266,14 +267,9 @@ fn missing_parents(state: &IngressState) -> impl Iterator<Item = ConfigFinding> 
     state.routes.iter().filter(|_| !state.translation.gateways.is_empty()).filter_map(|(key, route)| {
         let mut parents = route.object.gateway_parents.iter().map(parent_key);
         let (kind, name) = parents.find(|(kind, name)| state.objects.get(*kind, name).is_none())?;
-        let cause = format!("names the parent {} {name}, which does not exist", kind.as_str());
-        Some(ConfigFinding::new(
-            FindingKind::Unused,
-            key,
-            "spec.parentRefs",
-            &cause,
-            "it gets no request from this parent",
-        ))
+        let message = format!("names the parent {} {name}, which does not exist", kind.as_str());
+        let (reason, effect) = (ReportReason::ParentNotFound, ReportEffect::NoRequestFromParent);
+        ObjectReport::new(&key.to_string(), "spec.parentRefs", reason, effect, message).finding()
     })
 }
 
@@ -339,33 +335,21 @@ pub(crate) fn route_findings(translation: &Translation) -> BTreeSet<ConfigFindin
             let Some(fault) = parent.conditions.iter().find(|condition| condition.is_problem()) else {
                 continue;
             };
-            let (kind, field, what, effect) = match fault.kind {
-                "ResolvedRefs" => (
-                    FindingKind::MissingBackend,
-                    "spec.rules",
-                    "has an unusable backend at",
-                    "requests for that backend fail",
-                ),
-                "PartiallyInvalid" => (
-                    FindingKind::InvalidRule,
-                    "spec.rules",
-                    "has an invalid rule at",
-                    "that rule gets no request",
-                ),
-                _ => (
-                    FindingKind::NotAccepted,
-                    "spec",
-                    "is not accepted by",
-                    "it gets no request from this parent",
-                ),
+            let (field, reason, effect) = match fault.kind {
+                "ResolvedRefs" => {
+                    ("spec.rules", ReportReason::UnusableBackendAtGateway, ReportEffect::BackendRequestsFail)
+                }
+                "PartiallyInvalid" => {
+                    ("spec.rules", ReportReason::InvalidRuleAtGateway, ReportEffect::RuleGetsNoRequest)
+                }
+                _ => ("spec", ReportReason::NotAcceptedByGateway, ReportEffect::NoRequestFromParent),
             };
-            let cause = format!("{what} Gateway {} ({}): {}", parent.gateway, fault.reason, fault.message);
+            let message = format!("Gateway {} ({}): {}", parent.gateway, fault.reason, fault.message);
+            let report = ObjectReport::new(&key.to_string(), field, reason, effect, message);
             let backend =
-                backends.get(&key.to_string()).filter(|_| kind == FindingKind::MissingBackend).cloned();
-            findings.insert(ConfigFinding {
-                service: backend.or_else(|| service_of(&parent.gateway)),
-                ..ConfigFinding::new(kind, key, field, &cause, effect)
-            });
+                backends.get(&report.object).filter(|_| reason == ReportReason::UnusableBackendAtGateway);
+            let service = backend.cloned().or_else(|| service_of(&parent.gateway));
+            findings.extend(report.finding().map(|finding| ConfigFinding { service, ..finding }));
         }
     }
     findings

@@ -8,9 +8,10 @@ use super::reason::RouteReason;
 use super::{RouteTables, RoutingInputs, import_target};
 use crate::index::RoutingObjects;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::model::service::Port;
 use sealane_route::compile::{ParentStatus, RouteCondition};
-use sealane_route::findings::{IGNORED_EFFECT, policy_findings, route_findings, spec_findings};
+use sealane_route::findings::{policy_findings, route_findings, spec_findings};
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, RoutingObject, SCOPE_ANNOTATION, Target};
 use std::collections::BTreeSet;
@@ -43,7 +44,7 @@ impl RouteTables {
 /// The findings about an object that has no valid parent, and so is never compiled.
 fn without_parent(objects: &RoutingObjects, object: &RoutingObject) -> Vec<ConfigFinding> {
     if let Some(rejected) = objects.gateway_policy_condition(object).filter(|accepted| !accepted.is_true) {
-        return vec![rejection(object, &[rejected])];
+        return Vec::from_iter(rejection(object, &[rejected]).finding());
     }
     let is_ours = object.meta.key.kind == ObjectKind::TrafficPolicy || !object.ignored_parents.is_empty();
     if is_ours && object.parents.is_empty() { spec_findings(object) } else { Vec::new() }
@@ -84,7 +85,11 @@ pub(super) fn of_parent(
             outcome.findings.iter().map(|finding| ConfigFinding { owner: owner(), ..finding.clone() }),
         );
     }
-    findings.extend(unused_rate_limit(routes).filter(|finding| !received.contains(&finding.object)));
+    findings.extend(
+        unused_rate_limit(routes)
+            .filter(|report| !received.contains(&report.object))
+            .and_then(|report| report.finding()),
+    );
     findings.extend(inputs.objects.of_parent(parent).flat_map(|object| of_object(object, &routes.statuses)));
     findings.iter_mut().for_each(|finding| finding.service = Some(parent.service.clone()));
     findings.sort();
@@ -92,15 +97,15 @@ pub(super) fn of_parent(
     findings
 }
 
-fn unused_rate_limit(routes: &ParentRoutes) -> Option<ConfigFinding> {
+fn unused_rate_limit(routes: &ParentRoutes) -> Option<ObjectReport> {
     let policy = routes.table_for(None)?.routing.policy.as_ref()?;
     (policy.spec.rate_limit.is_some() && routes.rate_limit_policy.is_none()).then(|| {
-        ConfigFinding::new(
-            FindingKind::Unused,
+        ObjectReport::new(
             &format!("TrafficPolicy {}", policy.name),
             "spec.rateLimit",
-            "has a rateLimit in a cluster that does not export its target",
-            "it limits no request, because a rate limit holds only for the pods of the policy's own cluster",
+            ReportReason::RateLimitUnused,
+            ReportEffect::NoRequestLimited,
+            "has a rateLimit in a cluster that does not export its target".to_owned(),
         )
     })
 }
@@ -108,71 +113,62 @@ fn unused_rate_limit(routes: &ParentRoutes) -> Option<ConfigFinding> {
 /// The findings in an object's invalid fields and conditions. Unresolved backends are read from the tables instead, because a
 /// condition names only the first, and not its share.
 pub(super) fn of_object(object: &RoutingObject, statuses: &[ParentStatus]) -> Vec<ConfigFinding> {
-    let (key, mut findings) = (&object.meta.key, spec_findings(object));
+    let (key, mut reports) = (&object.meta.key, Vec::new());
     for status in statuses.iter().filter(|status| status.object == *key && object.content.is_ok()) {
         match status.conditions.first() {
-            Some(accepted) if !accepted.is_true => findings.push(rejection(object, &status.conditions)),
+            Some(accepted) if !accepted.is_true => reports.push(rejection(object, &status.conditions)),
             _ => {
-                findings.extend(status.conditions.iter().filter_map(|condition| of_condition(key, condition)))
+                reports.extend(status.conditions.iter().filter_map(|condition| of_condition(key, condition)))
             }
         }
     }
-    findings
+    spec_findings(object).into_iter().chain(reports.iter().filter_map(ObjectReport::finding)).collect()
 }
 
 fn parent_field(key: &ObjectKey) -> &'static str {
     if key.kind == ObjectKind::TrafficPolicy { "spec.targetRef" } else { "spec.parentRefs" }
 }
 
-fn rejection(object: &RoutingObject, conditions: &[RouteCondition]) -> ConfigFinding {
+fn rejection(object: &RoutingObject, conditions: &[RouteCondition]) -> ObjectReport {
     let (key, accepted) = (&object.meta.key, &conditions[0]);
     let is_conflicted = accepted.reason == RouteReason::Conflicted.as_str();
-    let kind = if is_conflicted { FindingKind::Conflicted } else { FindingKind::NotAccepted };
+    let reason = if is_conflicted { ReportReason::Conflicted } else { ReportReason::NotAccepted };
     let effect = if conditions.iter().any(|condition| condition.kind == RATE_LIMITED_CONDITION) {
-        "only its rateLimit applies"
+        ReportEffect::OnlyRateLimitApplies
     } else if object.parents.len() > 1 {
-        "the route does not apply to that parent"
+        ReportEffect::ParentIgnored
     } else {
-        IGNORED_EFFECT
+        ReportEffect::ObjectIgnored
     };
-    ConfigFinding::new(
-        kind,
-        key,
-        parent_field(key),
-        &format!("is not accepted: {}", accepted.message),
-        effect,
-    )
+    ObjectReport::new(&key.to_string(), parent_field(key), reason, effect, accepted.message.clone())
 }
 
-fn of_condition(key: &ObjectKey, condition: &RouteCondition) -> Option<ConfigFinding> {
+fn of_condition(key: &ObjectKey, condition: &RouteCondition) -> Option<ObjectReport> {
     use RouteReason::{NotExported, TooLarge, UnsupportedParent};
     let is_local =
         [NotExported, TooLarge, UnsupportedParent].map(RouteReason::as_str).contains(&condition.reason);
     match condition.kind {
-        PROTOCOL_CONDITION => Some(ConfigFinding::new(
-            FindingKind::ProtocolMismatch,
-            key,
-            parent_field(key),
-            "applies to a port that does not seem to be HTTP",
-            &condition.message,
-        )),
-        FEDERATED_CONDITION if is_local => Some(ConfigFinding::new(
-            FindingKind::NotFederated,
-            key,
+        PROTOCOL_CONDITION => {
+            let (reason, effect) = (ReportReason::ProtocolMismatch, ReportEffect::ParsedAsHttp);
+            let message = "applies to a port that does not seem to be HTTP".to_owned();
+            let report = ObjectReport::new(&key.to_string(), parent_field(key), reason, effect, message);
+            Some(report.with_effect_subject(condition.message.clone()))
+        }
+        FEDERATED_CONDITION if is_local => Some(ObjectReport::new(
+            &key.to_string(),
             &format!("metadata.annotations[{SCOPE_ANNOTATION}]"),
-            &format!("is not federation-wide. {}", condition.message),
-            "other clusters do not get this object",
+            ReportReason::NotFederated,
+            ReportEffect::NotSentToOtherClusters,
+            condition.message.clone(),
         )),
         _ => None,
     }
 }
 
 /// The finding for an object that some components are too old for. `message` names them.
-pub(super) fn outdated(key: &ObjectKey, parent: &Target, message: &str) -> ConfigFinding {
-    let (cause, effect) =
-        (format!("does not apply everywhere. {message}"), "some callers ignore the object, or a part of it");
-    ConfigFinding {
-        service: Some(parent.service.clone()),
-        ..ConfigFinding::new(FindingKind::Outdated, key, "spec", &cause, effect)
-    }
+pub(super) fn outdated(key: &ObjectKey, parent: &Target, message: &str) -> Option<ConfigFinding> {
+    let (reason, effect) = (ReportReason::OutdatedComponents, ReportEffect::SomeCallersIgnore);
+    let finding =
+        ObjectReport::new(&key.to_string(), "spec", reason, effect, message.to_owned()).finding()?;
+    Some(ConfigFinding { service: Some(parent.service.clone()), ..finding })
 }

@@ -5,7 +5,8 @@ use super::coverage::{coverage_condition, ingress_only_condition, rate_limit_con
 use super::federated::{self, own_backends, travels_with};
 use super::reason::RouteReason;
 use super::{findings, protocol_mismatch};
-use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::model::service::{Port, Protocol, ServiceKind};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::compile::{CompiledRouting, ParentStatus, RouteCondition, compile};
@@ -296,15 +297,9 @@ impl<'a> ParentCompiler<'a> {
             self.resolve_import(backend, port, exporter(backend))
         };
         let compiled = compile(parent, self.ports().as_deref(), objects.iter().copied(), resolve);
-        let unread = problems.iter().map(|problem| {
-            let cause = format!("has federation-wide objects that an importer ignores: {problem}");
-            ConfigFinding::new(
-                FindingKind::Invalid,
-                parent,
-                "spec",
-                &cause,
-                "callers there do not get these objects",
-            )
+        let unread = problems.iter().filter_map(|problem| {
+            let (reason, effect) = (ReportReason::ReceivedUnreadable, ReportEffect::ImporterLacksObjects);
+            ObjectReport::new(&parent.to_string(), "spec", reason, effect, problem.clone()).finding()
         });
         let findings = unread
             .chain(objects.iter().flat_map(|object| findings::of_object(object, &compiled.statuses)))

@@ -241,7 +241,9 @@ impl RouteStatuses {
         for object in self.tables.objects().all() {
             for (parent, conditions) in self.conditions(object) {
                 let conditions = conditions.iter().filter(is_outdated);
-                findings.extend(conditions.map(|c| outdated(&object.meta.key, &parent.target, &c.message)));
+                findings.extend(
+                    conditions.filter_map(|c| outdated(&object.meta.key, &parent.target, &c.message)),
+                );
             }
         }
         for (parent, routes) in &self.tables.parents {
@@ -252,7 +254,9 @@ impl RouteStatuses {
                 let message = object.and_then(|object| self.support.outdated_callers(parent, object));
                 let owner = Some(received.sender.clone());
                 findings.extend(
-                    message.map(|message| ConfigFinding { owner, ..outdated(key, parent, &message) }),
+                    message.and_then(|message| {
+                        Some(ConfigFinding { owner, ..outdated(key, parent, &message)? })
+                    }),
                 );
             }
         }

@@ -25,6 +25,8 @@ pub struct ObjectReport {
     pub reason: ReportReason,
     /// What agents and proxies do because of it.
     pub effect: ReportEffect,
+    /// What the effect's text names instead of `field`, such as another route or a share of the requests.
+    pub effect_subject: Option<String>,
     /// The details, for people.
     pub message: String,
     /// The name in `field` that refers to nothing, if that is the reason.
@@ -44,7 +46,13 @@ impl ObjectReport {
         message: String,
     ) -> Self {
         let (object, field) = (object.to_owned(), field.to_owned());
-        ObjectReport { object, field, reason, effect, message, name: None, file: None }
+        ObjectReport { object, field, reason, effect, effect_subject: None, message, name: None, file: None }
+    }
+
+    /// Sets what the effect's text names.
+    #[must_use]
+    pub fn with_effect_subject(self, subject: String) -> Self {
+        ObjectReport { effect_subject: Some(subject), ..self }
     }
 
     /// The kind of the object, such as `AccessPolicy`; `None` for a file or an API resource.
@@ -58,15 +66,15 @@ impl ObjectReport {
     pub fn finding(&self) -> Option<ConfigFinding> {
         let (kind, lead) = self.reason.finding()?;
         let cause = format!("{lead}{}", self.message);
-        let finding =
-            ConfigFinding::new(kind, &self.object, &self.field, &cause, &self.effect.describe(&self.field));
+        let effect = self.effect.describe(self.effect_subject.as_ref().unwrap_or(&self.field));
+        let finding = ConfigFinding::new(kind, &self.object, &self.field, &cause, &effect);
         Some(finding.with_name(self.name.as_deref().unwrap_or_default()))
     }
 
     /// The bytes of all texts.
     #[must_use]
     pub fn text_bytes(&self) -> usize {
-        let optional = self.name.iter().chain(&self.file);
+        let optional = self.name.iter().chain(&self.file).chain(&self.effect_subject);
         [&self.object, &self.field, &self.message].into_iter().chain(optional).map(String::len).sum()
     }
 }

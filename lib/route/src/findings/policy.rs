@@ -3,13 +3,14 @@
 use crate::compile::is_declared_opaque;
 use crate::policy::{LOCAL_CLUSTER, RateLimit, TrafficPolicySpec};
 use crate::table::{Backend, Routing, Rule};
-use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::model::service::Port;
 use sealane_core::text::name_list;
 
 /// The findings about the policy that `tables` share. They are all tables of one parent, and `ports` are its ports.
 ///
-/// Every cluster and region that the policy names gives a finding that [needs confirmation](FindingKind::needs_confirmation).
+/// Every cluster and region that the policy names gives a finding that [needs confirmation](ReportReason::UnconfirmedCluster).
 #[must_use]
 pub fn policy_findings(tables: &[&Routing], ports: &[Port]) -> Vec<ConfigFinding> {
     let Some(policy) = tables.iter().find_map(|table| table.policy.as_ref()) else { return Vec::new() };
@@ -19,7 +20,7 @@ pub fn policy_findings(tables: &[&Routing], ports: &[Port]) -> Vec<ConfigFinding
         object: format!("TrafficPolicy {}", policy.name),
         spec: &policy.spec,
         rules: routes.flat_map(|routes| &routes.rules).collect(),
-        findings: Vec::new(),
+        reports: Vec::new(),
     };
     check.clusters();
     check.rate_limit();
@@ -34,7 +35,7 @@ pub fn policy_findings(tables: &[&Routing], ports: &[Port]) -> Vec<ConfigFinding
     } else {
         check.request_settings_without_http();
     }
-    check.findings
+    check.reports.iter().filter_map(ObjectReport::finding).collect()
 }
 
 struct PolicyCheck<'a> {
@@ -42,34 +43,37 @@ struct PolicyCheck<'a> {
     spec: &'a TrafficPolicySpec,
     /// The rules of the ports that the policy's settings for requests apply to.
     rules: Vec<&'a Rule<Backend>>,
-    findings: Vec<ConfigFinding>,
+    reports: Vec<ObjectReport>,
 }
 
 impl PolicyCheck<'_> {
-    fn add(&mut self, kind: FindingKind, field: &str, cause: &str, effect: &str) {
-        self.findings.push(ConfigFinding::new(kind, &self.object, field, cause, effect));
+    fn add(&mut self, field: &str, reason: ReportReason, effect: ReportEffect, message: String) {
+        self.reports.push(ObjectReport::new(&self.object, field, reason, effect, message));
     }
 
     fn clusters(&mut self) {
-        let effect = "this entry selects no endpoint, so its traffic goes to the other entries. Clusters that no entry names come last";
         for (at, entry) in self.spec.clusters.iter().enumerate() {
-            let (kind, name, cause) = match (&entry.name, &entry.region) {
+            let (reason, name, message) = match (&entry.name, &entry.region) {
                 (Some(name), _) if name != LOCAL_CLUSTER => (
-                    FindingKind::UnknownCluster,
+                    ReportReason::UnconfirmedCluster,
                     name,
                     format!("names the cluster {name}, which is not in the federation"),
                 ),
                 (_, Some(name)) => (
-                    FindingKind::UnknownRegion,
+                    ReportReason::UnconfirmedRegion,
                     name,
                     format!("names the region {name}, which no cluster is in"),
                 ),
                 _ => continue,
             };
-            let effect = if entry.weight == Some(0) { "this entry drains no cluster" } else { effect };
+            let effect = if entry.weight == Some(0) {
+                ReportEffect::EntryDrainsNoCluster
+            } else {
+                ReportEffect::EntrySelectsNoEndpoint
+            };
             let field = format!("spec.clusters[{at}]");
-            self.findings
-                .push(ConfigFinding::new(kind, &self.object, &field, &cause, effect).with_name(name));
+            let report = ObjectReport::new(&self.object, &field, reason, effect, message);
+            self.reports.push(ObjectReport { name: Some(name.clone()), ..report });
         }
     }
 
@@ -78,13 +82,13 @@ impl PolicyCheck<'_> {
             self.spec.rate_limit
             && each > total
         {
-            let cause =
+            let message =
                 format!("allows each caller {each} requests a second, but all callers together only {total}");
             self.add(
-                FindingKind::NoEffect,
                 "spec.rateLimit.perCaller",
-                &cause,
-                "one caller can use up the whole limit",
+                ReportReason::ConflictingSettings,
+                ReportEffect::CallerCanExhaustRateLimit,
+                message,
             );
         }
     }
@@ -95,13 +99,8 @@ impl PolicyCheck<'_> {
         let (known, unknown): (Vec<&str>, Vec<&str>) =
             faults.rules.iter().map(String::as_str).partition(exists);
         if !unknown.is_empty() {
-            let cause = format!("names rules that no route of its target has: {}", name_list(unknown));
-            self.add(
-                FindingKind::UnknownRule,
-                "spec.faults.rules",
-                &cause,
-                "no fault is injected for these names",
-            );
+            let message = name_list(unknown);
+            self.add("spec.faults.rules", ReportReason::UnknownRule, ReportEffect::NoFaultInjected, message);
             if known.is_empty() {
                 return;
             }
@@ -109,20 +108,28 @@ impl PolicyCheck<'_> {
         let scope =
             if known.is_empty() { String::new() } else { format!(" of the rules {}", name_list(known)) };
         if let Some(abort) = faults.abort.as_ref().filter(|abort| abort.percent > 0) {
-            let cause =
+            let message =
                 format!("injects the error {} into {} % of the requests{scope}", abort.status, abort.percent);
-            let effect = "the caller's proxy answers these requests itself, and they reach no pod";
-            self.add(FindingKind::FaultInjected, "spec.faults.abort", &cause, effect);
+            self.add(
+                "spec.faults.abort",
+                ReportReason::FaultInjected,
+                ReportEffect::RequestsAborted,
+                message,
+            );
         }
         if let Some(delay) =
             faults.delay.as_ref().filter(|d| d.percent > 0 && d.duration.non_zero().is_some())
         {
-            let cause = format!(
+            let message = format!(
                 "injects a delay of {} into {} % of the requests{scope}",
                 delay.duration, delay.percent
             );
-            let effect = "these requests wait in the caller's proxy before they are sent";
-            self.add(FindingKind::FaultInjected, "spec.faults.delay", &cause, effect);
+            self.add(
+                "spec.faults.delay",
+                ReportReason::FaultInjected,
+                ReportEffect::RequestsDelayed,
+                message,
+            );
         }
     }
 
@@ -132,15 +139,19 @@ impl PolicyCheck<'_> {
         let mut of_rules = self.rules.iter().filter_map(|rule| rule.retry.as_ref());
         let wants_retries = has_codes || of_rules.any(|retry| retry.attempts != Some(0));
         if wants_retries && retries.budget_percent == 0 && retries.min_per_second == 0 {
-            let effect = "the retries of routes and of grpcCodes never happen";
-            self.add(FindingKind::NoEffect, "spec.retries.budgetPercent", "has a retry budget of 0", effect);
-        } else if has_codes && retries.grpc_attempts == 0 {
-            let cause = "lists grpcCodes, but allows 0 further attempts";
             self.add(
-                FindingKind::NoEffect,
+                "spec.retries.budgetPercent",
+                ReportReason::ConflictingSettings,
+                ReportEffect::PolicyNeverRetries,
+                "has a retry budget of 0".to_owned(),
+            );
+        } else if has_codes && retries.grpc_attempts == 0 {
+            let message = "lists grpcCodes, but allows 0 further attempts";
+            self.add(
                 "spec.retries.grpcAttempts",
-                cause,
-                "these statuses are not retried",
+                ReportReason::ConflictingSettings,
+                ReportEffect::GrpcCodesNotRetried,
+                message.to_owned(),
             );
         }
     }
@@ -155,14 +166,14 @@ impl PolicyCheck<'_> {
             (spec.faults.is_some(), "faults"),
         ] {
             if is_set {
-                let cause = format!(
+                let message = format!(
                     "sets {name}, which needs HTTP, but its port is opaque TCP or has a TCPRoute or TLSRoute"
                 );
                 self.add(
-                    FindingKind::NoEffect,
                     &format!("spec.{name}"),
-                    &cause,
-                    "proxies relay the connections without this setting",
+                    ReportReason::NeedsHttp,
+                    ReportEffect::SettingIgnored,
+                    message,
                 );
             }
         }

@@ -5,7 +5,8 @@ use crate::describe::percent;
 use crate::kind::ObjectKind;
 use crate::object::{ObjectKey, RoutingObject};
 use crate::table::{Backend, Routing, Rule};
-use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
+use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use std::collections::BTreeMap;
 
 /// A rule in a table.
@@ -27,7 +28,7 @@ pub fn route_findings(routing: &Routing, objects: &[&RoutingObject]) -> Vec<Conf
             compiled.winner = compiled.winner.and(winner);
         }
     }
-    let mut findings = Vec::new();
+    let mut reports = Vec::new();
     for object in objects {
         let key = &object.meta.key;
         let rules = object.rules().first().and_then(|rule| routes.remove(&(key.kind, rule.route.as_str())));
@@ -36,36 +37,43 @@ pub fn route_findings(routing: &Routing, objects: &[&RoutingObject]) -> Vec<Conf
         if let Some(winner) =
             all_winners.iter().flatten().find(|winner| winner.route != object.rules()[0].route)
         {
-            findings.push(shadowed(key, None, winner));
+            reports.push(shadowed(key, None, winner));
             continue;
         }
         for CompiledRule { rule, winner } in rules.into_values() {
             match winner {
-                Some(winner) => findings.push(shadowed(key, Some(rule), winner)),
-                None => findings.extend(RuleCheck { object, rule }.findings()),
+                Some(winner) => reports.push(shadowed(key, Some(rule), winner)),
+                None => reports.extend(RuleCheck { object, rule }.reports()),
             }
         }
     }
-    findings
+    reports.iter().filter_map(ObjectReport::finding).collect()
 }
 
 fn traffic_unit(route: &ObjectKey) -> &'static str {
     if route.kind.is_http() { "request" } else { "connection" }
 }
 
-/// The finding for one shadowed rule, or for the whole route.
-fn shadowed(route: &ObjectKey, rule: Option<&Rule<Backend>>, winner: &Rule<Backend>) -> ConfigFinding {
+/// The report about one shadowed rule, or about the whole route.
+fn shadowed(route: &ObjectKey, rule: Option<&Rule<Backend>>, winner: &Rule<Backend>) -> ObjectReport {
     let (unit, other) = (traffic_unit(route), format!("{} {}", route.kind.as_str(), winner.route));
-    let reason =
+    let why =
         format!("spec.rules[{}] of {other} matches the same {unit}s and takes precedence", winner.index);
-    let effect = format!("these {unit}s go where that rule of {other} sends them");
-    let Some(rule) = rule else {
-        let cause = format!("gets no {unit}, because {reason}");
-        return ConfigFinding::new(FindingKind::Shadowed, route, "spec.rules", &cause, &effect);
+    let effect = match route.kind.is_http() {
+        true => ReportEffect::RequestsGoToOtherRule,
+        false => ReportEffect::ConnectionsGoToOtherRule,
     };
-    let field = format!("spec.rules[{}]", rule.index);
-    let cause = format!("gets no {unit} for {field}, because {reason}");
-    ConfigFinding::new(FindingKind::NoEffect, route, &field, &cause, &effect)
+    let (field, reason, message) = match rule {
+        None => {
+            ("spec.rules".to_owned(), ReportReason::RouteShadowed, format!("gets no {unit}, because {why}"))
+        }
+        Some(rule) => {
+            let field = format!("spec.rules[{}]", rule.index);
+            let message = format!("gets no {unit} for {field}, because {why}");
+            (field, ReportReason::RuleShadowed, message)
+        }
+    };
+    ObjectReport::new(&route.to_string(), &field, reason, effect, message).with_effect_subject(other)
 }
 
 /// Checks one rule that gets traffic.
@@ -75,85 +83,97 @@ struct RuleCheck<'a> {
 }
 
 impl RuleCheck<'_> {
-    fn findings(&self) -> Vec<ConfigFinding> {
-        let (rule, all) = (self.rule, self.failure("all"));
+    fn reports(&self) -> Vec<ObjectReport> {
+        let rule = self.rule;
         if let Some(error) = &rule.filters.error {
-            return vec![self.unusable_filter("filters", error, &all)];
+            return vec![self.failure("filters", ReportReason::UnusableFilter, "all", error.to_string())];
         }
         if rule.filters.redirect.is_some() {
             return Vec::new();
         }
         if rule.pick_backend(0).is_none() {
-            let cause = "has a rule without a backend whose weight is above 0";
-            return vec![self.finding(FindingKind::RuleFails, "backendRefs", cause, &all)];
+            let message = "has a rule without a backend whose weight is above 0".to_owned();
+            return vec![self.failure("backendRefs", ReportReason::NoBackend, "all", message)];
         }
         let backends = (0..rule.backends.len()).filter_map(|at| self.backend(at));
         backends.chain(self.mirrors()).chain(self.retry()).collect()
     }
 
-    fn finding(&self, kind: FindingKind, field: &str, cause: &str, effect: &str) -> ConfigFinding {
+    fn report(
+        &self,
+        field: &str,
+        reason: ReportReason,
+        effect: ReportEffect,
+        message: String,
+    ) -> ObjectReport {
         let field = format!("spec.rules[{}].{field}", self.rule.index);
-        ConfigFinding::new(kind, &self.object.meta.key, &field, cause, effect)
+        ObjectReport::new(&self.object.meta.key.to_string(), &field, reason, effect, message)
     }
 
-    fn unusable_filter(&self, field: &str, error: &str, effect: &str) -> ConfigFinding {
-        self.finding(FindingKind::RuleFails, field, &format!("has a filter that cannot run: {error}"), effect)
-    }
-
-    /// What a proxy does with the share of the rule's traffic that it cannot forward.
-    fn failure(&self, share: &str) -> String {
+    /// The report about a share of the rule's traffic that a proxy cannot forward.
+    fn failure(&self, field: &str, reason: ReportReason, share: &str, message: String) -> ObjectReport {
         let key = &self.object.meta.key;
-        let result = match key.kind {
-            ObjectKind::HttpRoute => "get 500 from the caller's proxy",
-            ObjectKind::GrpcRoute => "get UNAVAILABLE from the caller's proxy",
-            _ => "are closed by the caller's proxy",
+        let effect = match key.kind {
+            ObjectKind::HttpRoute => ReportEffect::RequestsGet500,
+            ObjectKind::GrpcRoute => ReportEffect::RequestsGetUnavailable,
+            _ => ReportEffect::ConnectionsClosed,
         };
-        format!("{share} of the {}s that match spec.rules[{}] {result}", traffic_unit(key), self.rule.index)
+        let traffic =
+            format!("{share} of the {}s that match spec.rules[{}]", traffic_unit(key), self.rule.index);
+        self.report(field, reason, effect, message).with_effect_subject(traffic)
     }
 
-    fn backend(&self, at: usize) -> Option<ConfigFinding> {
+    fn backend(&self, at: usize) -> Option<ObjectReport> {
         let (weighted, field) = (&self.rule.backends[at], format!("backendRefs[{at}]"));
-        let effect = self.failure(&percent(self.rule.share_of(weighted)));
-        let Backend::Invalid(reason) = &weighted.backend else {
+        let share = percent(self.rule.share_of(weighted));
+        let Backend::Invalid(why) = &weighted.backend else {
             let error = weighted.filters.error.as_ref().filter(|_| weighted.weight > 0)?;
-            return Some(self.unusable_filter(&field, error, &effect));
+            return Some(self.failure(&field, ReportReason::UnusableFilter, &share, error.to_string()));
         };
-        let (kind, effect) = match weighted.weight {
-            0 => (FindingKind::Unused, "nothing fails while the weight of this backend is 0"),
-            _ => (FindingKind::MissingBackend, effect.as_str()),
+        let message = why.to_string();
+        let report = match weighted.weight {
+            0 => self.report(
+                &field,
+                ReportReason::UnneededBackendUnusable,
+                ReportEffect::BackendHasNoWeight,
+                message,
+            ),
+            _ => self.failure(&field, ReportReason::UnusableBackend, &share, message),
         };
         let written = self.object.rules().iter().find(|written| written.index == self.rule.index);
         let target = written.and_then(|rule| rule.backends.get(at)?.backend.target.as_ref().ok());
-        let name = target.map(|target| target.service.to_string()).unwrap_or_default();
-        Some(
-            self.finding(kind, &field, &format!("has a backend that cannot be used: {reason}"), effect)
-                .with_name(&name),
-        )
+        Some(ObjectReport { name: target.map(|target| target.service.to_string()), ..report })
     }
 
-    fn mirrors(&self) -> Vec<ConfigFinding> {
+    fn mirrors(&self) -> Vec<ObjectReport> {
         let written = self.object.rules().iter().filter(|written| written.index == self.rule.index);
         let written = written.flat_map(Rule::all_filters).flat_map(|filters| &filters.mirrors);
-        let mut findings = Vec::new();
+        let mut reports = Vec::new();
         for (mirror, written) in self.rule.all_filters().flat_map(|filters| &filters.mirrors).zip(written) {
-            let Backend::Invalid(reason) = &mirror.backend else { continue };
-            let cause = format!("has a mirror that cannot be used: {reason}");
-            let effect = "the mirror gets no copies, and the requests themselves are not affected";
-            let name = written.backend.target.as_ref().map(|target| target.service.to_string());
-            findings.push(
-                self.finding(FindingKind::NoEffect, "filters", &cause, effect)
-                    .with_name(&name.unwrap_or_default()),
+            let Backend::Invalid(why) = &mirror.backend else { continue };
+            let report = self.report(
+                "filters",
+                ReportReason::UnusableMirror,
+                ReportEffect::MirrorGetsNoCopies,
+                why.to_string(),
             );
+            let name = written.backend.target.as_ref().ok().map(|target| target.service.to_string());
+            reports.push(ObjectReport { name, ..report });
         }
-        findings
+        reports
     }
 
-    fn retry(&self) -> Option<ConfigFinding> {
+    fn retry(&self) -> Option<ObjectReport> {
         let (backoff, timeout) =
             (self.rule.retry.as_ref()?.backoff.as_ref()?, self.rule.timeouts.request.as_ref()?);
-        let cause = format!("waits {backoff} before a retry, but its request timeout is {timeout}");
+        let message = format!("waits {backoff} before a retry, but its request timeout is {timeout}");
         (backoff.non_zero()? >= timeout.non_zero()?).then(|| {
-            self.finding(FindingKind::NoEffect, "retry.backoff", &cause, "the rule's retries never happen")
+            self.report(
+                "retry.backoff",
+                ReportReason::ConflictingSettings,
+                ReportEffect::RuleNeverRetries,
+                message,
+            )
         })
     }
 }

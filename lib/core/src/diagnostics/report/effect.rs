@@ -17,6 +17,7 @@ pub enum ReportEffect {
     NoPodProtected,
     NoPodSelected,
     DenyMissesService,
+    OtherHostReachesBackend,
     StricterRuleSkipped,
     AdmitsNobody,
     DeniesNobody,
@@ -30,12 +31,43 @@ pub enum ReportEffect {
     ExitFails,
     ExitFailsWhenEnforced,
     OtherExitsOnly,
+    ObjectIgnored,
+    ParentIgnored,
+    OnlyRateLimitApplies,
+    RuleDropped,
+    RuleGetsNoRequest,
+    NoRequestFromParent,
+    BackendRequestsFail,
+    BackendHasNoWeight,
+    MirrorGetsNoCopies,
+    RuleNeverRetries,
+    PolicyNeverRetries,
+    GrpcCodesNotRetried,
+    EntrySelectsNoEndpoint,
+    EntryDrainsNoCluster,
+    CallerCanExhaustRateLimit,
+    NoRequestLimited,
+    NoFaultInjected,
+    RequestsAborted,
+    RequestsDelayed,
+    SettingIgnored,
+    NotSentToOtherClusters,
+    ImporterLacksObjects,
+    SomeCallersIgnore,
+    RequestsGoToOtherRule,
+    ConnectionsGoToOtherRule,
+    RequestsGet500,
+    RequestsGetUnavailable,
+    ConnectionsClosed,
+    /// Its subject is the whole clause: the message of the route's condition, which names the ports.
+    ParsedAsHttp,
 }
 
 impl ReportEffect {
-    /// The effect as a clause, for a report about `field`.
+    /// The effect as a clause, for a report with this field or [`effect_subject`](super::ObjectReport::effect_subject).
     #[must_use]
-    pub fn describe(self, field: &str) -> String {
+    #[allow(clippy::too_many_lines, reason = "one arm for each effect")]
+    pub fn describe(self, subject: &str) -> String {
         let text = match self {
             Self::Unspecified => "the object may not apply as written",
             Self::LastValidVersion => "last valid version applies",
@@ -50,9 +82,9 @@ impl ReportEffect {
             Self::NoPodSelected => "the policy applies to no pod",
             Self::DenyMissesService => "the deny rule does not stop callers of that Service",
             Self::StricterRuleSkipped => "callers that match both rules skip the stricter one",
-            Self::AdmitsNobody => return format!("{field} admits no caller by this name"),
-            Self::DeniesNobody => return format!("{field} denies no caller by this name"),
-            Self::ExemptsNobody => return format!("{field} exempts no caller by this name"),
+            Self::AdmitsNobody => return format!("{subject} admits no caller by this name"),
+            Self::DeniesNobody => return format!("{subject} denies no caller by this name"),
+            Self::ExemptsNobody => return format!("{subject} exempts no caller by this name"),
             Self::NeedsTrustDomain => {
                 "the identity matches no caller unless a cluster or a ForeignMesh has this trust domain"
             }
@@ -66,6 +98,54 @@ impl ReportEffect {
             Self::ExitFails => "connections that need this exit fail",
             Self::ExitFailsWhenEnforced => "connections will fail when the policy is enforced",
             Self::OtherExitsOnly => "connections can use only the other clusters of the rule",
+            Self::ObjectIgnored => "proxies behave as if this object did not exist",
+            Self::ParentIgnored => "the route does not apply to that parent",
+            Self::OnlyRateLimitApplies => "only its rateLimit applies",
+            Self::RuleDropped => {
+                "the rule is dropped: its traffic matches another rule, or is refused (404 for HTTP)"
+            }
+            Self::RuleGetsNoRequest => "that rule gets no request",
+            Self::NoRequestFromParent => "it gets no request from this parent",
+            Self::BackendRequestsFail => "requests for that backend fail",
+            Self::BackendHasNoWeight => "nothing fails while the weight of this backend is 0",
+            Self::MirrorGetsNoCopies => {
+                "the mirror gets no copies, and the requests themselves are not affected"
+            }
+            Self::RuleNeverRetries => "the rule's retries never happen",
+            Self::PolicyNeverRetries => "the retries of routes and of grpcCodes never happen",
+            Self::GrpcCodesNotRetried => "these statuses are not retried",
+            Self::EntrySelectsNoEndpoint => {
+                "this entry selects no endpoint, so its traffic goes to the other entries. Clusters that no entry names come last"
+            }
+            Self::EntryDrainsNoCluster => "this entry drains no cluster",
+            Self::CallerCanExhaustRateLimit => "one caller can use up the whole limit",
+            Self::NoRequestLimited => {
+                "it limits no request, because a rate limit holds only for the pods of the policy's own cluster"
+            }
+            Self::NoFaultInjected => "no fault is injected for these names",
+            Self::RequestsAborted => {
+                "the caller's proxy answers these requests itself, and they reach no pod"
+            }
+            Self::RequestsDelayed => "these requests wait in the caller's proxy before they are sent",
+            Self::SettingIgnored => "proxies relay the connections without this setting",
+            Self::NotSentToOtherClusters => "other clusters do not get this object",
+            Self::ImporterLacksObjects => "callers there do not get these objects",
+            Self::SomeCallersIgnore => "some callers ignore the object, or a part of it",
+            Self::OtherHostReachesBackend => {
+                "a client that sends the other host name reaches the same backends"
+            }
+            Self::RequestsGoToOtherRule => {
+                return format!("these requests go where that rule of {subject} sends them");
+            }
+            Self::ConnectionsGoToOtherRule => {
+                return format!("these connections go where that rule of {subject} sends them");
+            }
+            Self::RequestsGet500 => return format!("{subject} get 500 from the caller's proxy"),
+            Self::RequestsGetUnavailable => {
+                return format!("{subject} get UNAVAILABLE from the caller's proxy");
+            }
+            Self::ConnectionsClosed => return format!("{subject} are closed by the caller's proxy"),
+            Self::ParsedAsHttp => subject,
         };
         text.to_owned()
     }

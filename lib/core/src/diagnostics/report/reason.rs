@@ -101,7 +101,7 @@ reasons! {
     KindUnreadable;
     /// The object, or a part of it, is invalid. The source reports that with the file, so it gives no finding.
     Invalid, condition(Accepted = False);
-    /// A route or a TrafficPolicy has failed conditions. The route compiler derives its findings.
+    /// A route or a TrafficPolicy has failed conditions. Other reports give its findings.
     RouteConditionsFail;
 
     /// An AccessPolicy has neither rules nor `mtls`.
@@ -120,6 +120,10 @@ reasons! {
     Audit, condition(Enforced = False);
     /// A deny rule names a Service's port instead of the pod's.
     DenyOnServicePort, condition(Enforced = False), finding(NoEffect, "names the wrong port: ");
+    /// A route of a Gateway serves a denied host, and also a host that the deny rule does not name.
+    DenyMissesHosts, condition(Enforced = False), finding(NoEffect, "can be bypassed: ");
+    /// A Gateway has too many routes and access rules to look for such a route.
+    TooManyRoutes, condition(Enforced = Unknown);
     /// A deny rule has a cluster or an identity pattern that matches no caller.
     DenyMatchesNobody, condition(Enforced = False);
     /// Selected pods have no proxy.
@@ -146,8 +150,10 @@ reasons! {
     OutdatedProxies, condition(Enforced = False);
     /// Proxies ignore a valid EgressPolicy, because they are too old.
     EgressUnsupported, finding(Outdated, "needs newer proxies in ");
-    /// Selected pods started without the capture rule that rejects UDP.
+    /// Selected pods started without the capture rules for UDP that their policies need now.
     UdpNotRejected, condition(Enforced = False);
+    /// The policies of selected pods allow more UDP destinations than their capture rules can have.
+    TooManyUdpRules, condition(Enforced = False);
     /// Selected pods ignore an EgressPolicy in audit mode, because an enforced one selects them too.
     Overridden, condition(Enforced = False);
 
@@ -194,4 +200,60 @@ reasons! {
     PortNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
     /// An authorizer has no ready endpoint.
     NoEndpoints, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
+
+    // Routes and TrafficPolicies have conditions for each parent, which the route compiler sets.
+    /// The `spec` of a route or a TrafficPolicy is invalid.
+    InvalidSpec, finding(Invalid, "is invalid: ");
+    /// A route's reference to a parent is invalid.
+    InvalidParent, finding(Invalid, "has an invalid parent: ");
+    /// A route's rule is invalid.
+    InvalidRule, finding(InvalidRule, "has an invalid rule: ");
+    /// An importer cannot read the federation-wide objects of a service.
+    ReceivedUnreadable, finding(Invalid, "has federation-wide objects that an importer ignores: ");
+    /// The parent does not accept the object.
+    NotAccepted, finding(NotAccepted, "is not accepted: ");
+    /// A Gateway does not accept a route.
+    NotAcceptedByGateway, finding(NotAccepted, "is not accepted by ");
+    /// A Gateway drops a rule of a route.
+    InvalidRuleAtGateway, finding(InvalidRule, "has an invalid rule at ");
+    /// A Gateway cannot resolve a backend of a route.
+    UnusableBackendAtGateway, finding(MissingBackend, "has an unusable backend at ");
+    /// A route's Gateway or ListenerSet does not exist.
+    ParentNotFound, finding(Unused, "");
+    /// The parent uses another object instead.
+    Conflicted, finding(Conflicted, "is not accepted: ");
+    /// Other routes take all traffic of a route.
+    RouteShadowed, finding(Shadowed, "");
+    /// Another rule takes all traffic of a rule.
+    RuleShadowed, finding(NoEffect, "");
+    /// A rule has no backend with a weight.
+    NoBackend, finding(RuleFails, "");
+    /// A filter cannot run.
+    UnusableFilter, finding(RuleFails, "has a filter that cannot run: ");
+    /// A backend that gets traffic does not resolve.
+    UnusableBackend, finding(MissingBackend, "has a backend that cannot be used: ");
+    /// A backend with the weight 0 does not resolve.
+    UnneededBackendUnusable, finding(Unused, "has a backend that cannot be used: ");
+    /// A mirror does not resolve.
+    UnusableMirror, finding(NoEffect, "has a mirror that cannot be used: ");
+    /// One setting prevents what another asks for.
+    ConflictingSettings, finding(NoEffect, "");
+    /// A TrafficPolicy has a setting for requests, but its port is not parsed as HTTP.
+    NeedsHttp, finding(NoEffect, "");
+    /// The object makes callers parse a port as HTTP that seems to have another protocol.
+    ProtocolMismatch, finding(ProtocolMismatch, "");
+    /// A TrafficPolicy names a cluster that may not be a member. Only the servers can confirm that.
+    UnconfirmedCluster, finding(UnknownCluster, "");
+    /// A TrafficPolicy names a region that may have no cluster. Only the servers can confirm that.
+    UnconfirmedRegion, finding(UnknownRegion, "");
+    /// A TrafficPolicy names a rule that no route has.
+    UnknownRule, finding(UnknownRule, "names rules that no route of its target has: ");
+    /// A TrafficPolicy injects errors or delays.
+    FaultInjected, finding(FaultInjected, "");
+    /// A TrafficPolicy has a rate limit in a cluster that does not export its target.
+    RateLimitUnused, finding(Unused, "");
+    /// The object is marked as federation-wide, but is not sent to other clusters.
+    NotFederated, finding(NotFederated, "is not federation-wide. ");
+    /// Proxies, agents or servers are too old for a route or a TrafficPolicy.
+    OutdatedComponents, finding(Outdated, "does not apply everywhere. ");
 }
