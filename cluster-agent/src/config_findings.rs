@@ -46,6 +46,7 @@ pub(crate) async fn watch_policies(mut inputs: PolicyStatusInputs, publish: impl
         tokio::select! {
             () = next_change(&mut inputs.catalog) => {}
             () = next_change(&mut inputs.config) => {}
+            () = next_change(&mut inputs.ingress) => {}
             () = next_change(&mut inputs.pod_changes) => {}
             () = next_change(&mut inputs.key_sets) => {}
             () = tokio::time::sleep(RESYNC_INTERVAL) => {}

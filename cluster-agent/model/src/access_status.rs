@@ -3,6 +3,7 @@
 mod authorizer;
 mod callers;
 mod enforcement;
+mod gateway_hosts;
 mod references;
 
 pub use authorizer::check_authorizers;
@@ -13,6 +14,7 @@ use crate::index::{ClusterIndex, IndexedPolicy, PolicyKey};
 use crate::policy_status::PolicyStatus;
 use crate::proxy_config::{OutdatedProxies, ProxyStatus, SharedProxyConfig};
 use crate::token_keys::{KeySetStatuses, check_keys};
+use sealane_agent_ingress::output::Translation;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_route::access::{AccessPolicy, PolicyMode, RuleOverlap};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,13 +41,14 @@ impl ProxyAccessReports {
     }
 }
 
-/// The status of every AccessPolicy. `config` is `None` while the agent starts.
+/// The status of every AccessPolicy. `config` and `gateways` are `None` while the agent starts.
 #[must_use]
 pub fn access_statuses(
     index: &ClusterIndex,
     proxies: &ProxyAccessReports,
     key_sets: &KeySetStatuses,
     config: Option<&SharedProxyConfig>,
+    gateways: Option<&Translation>,
 ) -> BTreeMap<PolicyKey, PolicyStatus> {
     let mut all_gaps = enforcement::gaps(index, &proxies.uncaptured, &proxies.outdated);
     let (no_callers, service_ports) = (DeniedCallers::default(), index.denied_service_ports());
@@ -63,7 +66,7 @@ pub fn access_statuses(
         let of_rules = status.reports.len();
         match policy.target.has_pods() {
             true => enforcement::check_pods(&mut status, policy, &gaps),
-            false => enforcement::check_gateway(&mut status, index, key, policy),
+            false => enforcement::check_gateway(&mut status, index, gateways, key, policy),
         }
         status.conditions.push(callers_refused(proxies.callers.get(&key.to_string()).unwrap_or(&no_callers)));
         if let Some(access) = policy.access.as_deref().filter(|access| access.has_http_rules()) {

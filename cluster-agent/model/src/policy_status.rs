@@ -9,7 +9,7 @@ use sealane_core::diagnostics::report::{ConditionType, ObjectReport, ReportEffec
 pub(crate) fn privileged_message(pods: &TruncatedList) -> String {
     format!(
         "these pods have a container that is privileged or has NET_ADMIN, so it can remove the redirect to the proxy: {pods}. \
-         Drop the privilege, or add a NetworkPolicy"
+         Drop the privilege, or add a NetworkPolicy. If it is an ephemeral container, replace the pod"
     )
 }
 

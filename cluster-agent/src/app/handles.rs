@@ -64,6 +64,7 @@ impl Handles {
             catalog: self.source.catalog.clone(),
             pod_changes: self.source.subscriptions.pod_changes(),
             config: self.config.common.clone(),
+            ingress: self.config.ingress.clone(),
             proxies: self.proxies.registry.subscribe(),
             others: self.proxies.of_other_replicas.clone(),
             key_sets: self.config.key_sets.statuses.subscribe(),

@@ -120,6 +120,12 @@ fn privileges_and_udp_ports_of_a_pod_are_reported() {
         ),
         (json!({"initContainers": [{"name": "vpn", "securityContext": net_admin}]}), "PrivilegedContainers"),
         (json!({"containers": [{"securityContext": {"privileged": true}}]}), "PrivilegedContainers"),
+        (json!({"ephemeralContainers": [{"name": "debugger"}]}), "Enforced"),
+        (json!({"ephemeralContainers": [{"securityContext": {"privileged": true}}]}), "PrivilegedContainers"),
+        (
+            json!({"ephemeralContainers": [{"name": sealane_core::labels::CAPTURE_CONTAINER, "securityContext": net_admin}]}),
+            "PrivilegedContainers",
+        ),
         (udp(81), "Enforced"),
         (udp(80), "UdpPorts"),
     ] {

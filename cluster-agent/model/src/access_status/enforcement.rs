@@ -1,10 +1,12 @@
 //! The condition `Enforced` of an AccessPolicy: the ways in which callers can bypass it.
 
+use super::gateway_hosts::check_denied_hosts;
 use crate::index::policy::{DeniedServicePort, PodMtlsMode, PolicyTarget};
 use crate::index::{ClusterIndex, IndexedPolicy, OPEN_PORTS, PodInfo, PolicyKey, SidecarBypass, WorkerFault};
 use crate::policy_status::{PolicyStatus, privileged_message, too_many_labels_message};
 use crate::proxy_config::OutdatedProxies;
 use crate::truncated_list::TruncatedList;
+use sealane_agent_ingress::output::Translation;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::name::PodKey;
 use sealane_route::access::{AccessPolicy, PolicyMode, PortSet};
@@ -199,6 +201,7 @@ pub(super) fn check_pods(status: &mut PolicyStatus, policy: &IndexedPolicy, gaps
 pub(super) fn check_gateway(
     status: &mut PolicyStatus,
     index: &ClusterIndex,
+    gateways: Option<&Translation>,
     key: &PolicyKey,
     policy: &IndexedPolicy,
 ) {
@@ -215,6 +218,9 @@ pub(super) fn check_gateway(
         }
         _ if policy.mode() == Some(PolicyMode::Audit) => report_audit(status),
         _ => {}
+    }
+    if let Some(gateways) = gateways {
+        check_denied_hosts(status, index, gateways, key, policy);
     }
     let if_enforced = match policy.target {
         PolicyTarget::Exit(_) => "it applies to every caller of its exit",

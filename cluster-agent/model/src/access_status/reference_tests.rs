@@ -21,7 +21,7 @@ fn status(rule: &Value, view: CachedView) -> (String, Vec<String>) {
     let (index, config) =
         (index(rule), ConfigTestState::new(view, catalog(&[])).build(&SharedProxyConfig::default()));
     let mut all =
-        access_statuses(&index, &ProxyAccessReports::default(), &KeySetStatuses::new(), Some(&config));
+        access_statuses(&index, &ProxyAccessReports::default(), &KeySetStatuses::new(), Some(&config), None);
     let (key, status) = all.pop_first().unwrap();
     let conditions = status.conditions.iter().filter(|it| ["Enforced", "ResolvedRefs"].contains(&it.kind));
     let findings = access_findings(&index, &key, &status.reports);

@@ -8,7 +8,7 @@ use serde_json::json;
 
 /// The status of the first policy.
 pub(super) fn first_status(index: &ClusterIndex, proxies: &ProxyAccessReports) -> PolicyStatus {
-    access_statuses(index, proxies, &KeySetStatuses::new(), None).pop_first().unwrap().1
+    access_statuses(index, proxies, &KeySetStatuses::new(), None, None).pop_first().unwrap().1
 }
 
 /// The status and the reason of each condition of the policy `shop/all`.

@@ -62,16 +62,14 @@ impl ContainerList {
             .filter_map(|port| port["containerPort"].as_u64()?.try_into().ok())
     }
 
-    /// Whether a container may change the pod's nftables rules. The one that writes the capture rules does not count.
+    /// Whether a container may change the pod's nftables rules.
     pub(super) fn has_net_admin(&self) -> bool {
-        let grants = |capability: &str| {
-            ["NET_ADMIN", "ALL"].contains(&capability.to_ascii_uppercase().trim_start_matches("CAP_"))
-        };
-        self.0.iter().filter(|container| container.name != CAPTURE_CONTAINER).any(|container| {
-            let context = &container.security_context;
-            let added = context["capabilities"]["add"].as_array().into_iter().flatten();
-            context["privileged"] == true || added.filter_map(Value::as_str).any(grants)
-        })
+        self.0.iter().any(Container::has_net_admin)
+    }
+
+    /// Like [`Self::has_net_admin`], but the init container that writes the capture rules does not count.
+    pub(super) fn has_net_admin_besides_capture(&self) -> bool {
+        self.0.iter().filter(|container| container.name != CAPTURE_CONTAINER).any(Container::has_net_admin)
     }
 
     pub(super) fn probe_ports(&self) -> impl Iterator<Item = ProbePort> {
@@ -98,6 +96,14 @@ impl ContainerList {
 }
 
 impl Container {
+    fn has_net_admin(&self) -> bool {
+        let grants = |capability: &str| {
+            ["NET_ADMIN", "ALL"].contains(&capability.to_ascii_uppercase().trim_start_matches("CAP_"))
+        };
+        let added = self.security_context["capabilities"]["add"].as_array().into_iter().flatten();
+        self.security_context["privileged"] == true || added.filter_map(Value::as_str).any(grants)
+    }
+
     /// Resolves a port number, or the name of one of the container's ports.
     fn port_number(&self, port: &Value) -> Option<u16> {
         let number = match port {

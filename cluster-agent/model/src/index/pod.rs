@@ -85,7 +85,8 @@ pub struct PodSettings {
     pub host_ports: Box<[HostPort]>,
     /// The UDP ports that the pod's containers declare.
     pub udp_ports: Box<[u16]>,
-    /// Whether a container is privileged or has `NET_ADMIN`, so that it can change the capture rules.
+    /// Whether a container is privileged or has `NET_ADMIN`, so that it can change the capture rules. An ephemeral container
+    /// counts after it has terminated too, because its changes last as long as the pod.
     pub has_net_admin: bool,
     /// The port of the pod's inbound proxy.
     pub inbound_port: Option<u16>,
@@ -181,7 +182,9 @@ impl PodInfo {
             host_network,
             host_ports: spec.containers.host_ports(),
             udp_ports: spec.containers.udp_ports().chain(spec.init_containers.udp_ports()).collect(),
-            has_net_admin: spec.containers.has_net_admin() || spec.init_containers.has_net_admin(),
+            has_net_admin: spec.containers.has_net_admin()
+                || spec.init_containers.has_net_admin_besides_capture()
+                || spec.ephemeral_containers.has_net_admin(),
             inbound_port,
             bypass,
             injection,

@@ -93,6 +93,8 @@ pub struct PodSpec {
     pub containers: ContainerList,
     /// The pod's init containers.
     pub init_containers: ContainerList,
+    /// The containers that `kubectl debug` added. They stay in the spec after they have terminated.
+    pub ephemeral_containers: ContainerList,
     /// The pod's RuntimeClass, not validated.
     pub runtime_class_name: serde_json::Value,
     /// The pod's scheduler, not validated.

@@ -13,6 +13,7 @@ use sealane_agent_model::access_status::{ProxyAccessReports, access_statuses};
 use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::egress_status::{ProxyEgressGaps, egress_statuses};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
+use sealane_agent_model::ingress::IngressState;
 use sealane_agent_model::policy_status::PolicyStatus;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::token_keys::KeySetStatuses;
@@ -42,6 +43,8 @@ pub struct PolicyStatusInputs {
     pub pod_changes: watch::Receiver<()>,
     /// The configuration of the proxies, which has the imports.
     pub config: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    /// The translation of the Gateways, which has their routes.
+    pub ingress: watch::Receiver<Option<Arc<IngressState>>>,
     /// The status of the proxies connected to this agent replica.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The reports of other replicas' proxies.
@@ -61,8 +64,10 @@ impl PolicyStatusInputs {
         let proxies = ProxyAccessReports::of(
             self.proxies.borrow_and_update().values().chain(self.others.borrow_and_update().iter()),
         );
+        let ingress = self.ingress.borrow_and_update().clone();
+        let gateways = ingress.as_ref().map(|state| &state.translation);
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        access_statuses(&index, &proxies, &key_sets, config.as_deref())
+        access_statuses(&index, &proxies, &key_sets, config.as_deref(), gateways)
     }
 
     /// The current status of each EgressPolicy; empty while the agent starts.
@@ -114,6 +119,7 @@ impl StatusSource for PolicyStatusSource {
             () = sleep_until(since + RESYNC_INTERVAL) => {}
             () = watch_ext::next_change(&mut inputs.catalog) => {}
             () = watch_ext::next_change(&mut inputs.config) => {}
+            () = watch_ext::next_change(&mut inputs.ingress) => {}
             () = watch_ext::next_change(&mut inputs.pod_changes) => {}
             () = watch_ext::next_change(&mut inputs.proxies) => {}
             () = watch_ext::next_change(&mut inputs.others) => {}
@@ -165,6 +171,7 @@ mod tests {
             catalog: watch::Sender::default().subscribe(),
             pod_changes: watch::Sender::default().subscribe(),
             config: watch::Sender::default().subscribe(),
+            ingress: watch::Sender::default().subscribe(),
             proxies: watch::Sender::default().subscribe(),
             others: watch::Sender::default().subscribe(),
             key_sets: watch::Sender::default().subscribe(),
@@ -210,6 +217,7 @@ mod tests {
             catalog: catalog.subscribe(),
             pod_changes: pod_changes.subscribe(),
             config: watch::Sender::default().subscribe(),
+            ingress: watch::Sender::default().subscribe(),
             proxies: proxies.subscribe(),
             others: others.subscribe(),
             key_sets: watch::Sender::default().subscribe(),

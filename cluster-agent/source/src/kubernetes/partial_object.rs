@@ -317,6 +317,19 @@ mod tests {
     }
 
     #[test]
+    fn terminated_ephemeral_container_with_net_admin_is_read() {
+        let debugger =
+            json!({"name": "debugger", "securityContext": {"capabilities": {"add": ["NET_ADMIN"]}}});
+        let terminated = json!({"name": "debugger", "state": {"terminated": {"exitCode": 0}}});
+        let read = part::<SlimPod>(json!({
+            "metadata": {"name": "cart-0", "namespace": "shop"},
+            "spec": {"containers": [{"name": "c"}], "ephemeralContainers": [debugger]},
+            "status": {"phase": "Running", "podIP": "10.0.0.1", "ephemeralContainerStatuses": [terminated]},
+        }));
+        assert!(matches!(&read, Ok(Some(IndexedObject::Pod(_, pod))) if pod.has_net_admin), "{read:?}");
+    }
+
+    #[test]
     fn pod_is_reduced_and_terminated_pod_is_skipped() {
         let pod = |phase: &str| {
             json!({

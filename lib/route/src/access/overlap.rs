@@ -74,10 +74,18 @@ impl AccessRule {
     }
 
     /// Whether this rule matches every method and path of `other`.
-    fn covers_requests(&self, other: &AccessRule) -> bool {
+    #[must_use]
+    pub fn covers_requests(&self, other: &AccessRule) -> bool {
         covers(&self.methods, &other.methods, String::eq)
             && (self.paths.iter().any(PathPattern::matches_all)
                 || covers(&self.paths, &other.paths, PathPattern::covers))
+    }
+
+    /// Whether some method and path match both rules.
+    #[must_use]
+    pub fn shares_requests(&self, other: &AccessRule) -> bool {
+        intersect(&self.methods, &other.methods)
+            && intersect_by(&self.paths, &other.paths, |one, other| one.covers(other) || other.covers(one))
     }
 
     fn item_count(&self) -> usize {

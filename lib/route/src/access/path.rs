@@ -6,6 +6,7 @@
 //!
 //! Invariants: if [`PathPattern::surely_matches`] is true, every reading matches. If [`PathPattern::may_match`] is false, none does.
 
+use crate::matches::{PathMatch, ValueMatch};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -107,6 +108,20 @@ impl PathPattern {
     /// Whether this pattern matches every path that `other` matches.
     pub(super) fn covers(&self, other: &PathPattern) -> bool {
         self == other || self.is_prefix && other.literal.starts_with(&self.literal)
+    }
+
+    /// Whether some path may match both this pattern and a route's match. Regular expressions and gRPC methods always may.
+    #[must_use]
+    pub fn may_intersect(&self, route: &PathMatch) -> bool {
+        match route {
+            PathMatch::Value(ValueMatch::Exact(path)) => self.may_match(&RequestPath::new(path.as_bytes())),
+            PathMatch::Prefix(prefix) => {
+                let rest = self.literal.strip_prefix(prefix.as_str());
+                rest.is_some_and(|rest| rest.starts_with('/'))
+                    || self.may_match(&RequestPath::new(prefix.as_bytes()))
+            }
+            PathMatch::Value(ValueMatch::Regex(_)) | PathMatch::Grpc { .. } => true,
+        }
     }
 
     /// Whether every reading of the path matches: its bytes equal the pattern, or they begin with its prefix and no reading has
