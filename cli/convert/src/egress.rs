@@ -28,6 +28,7 @@ pub(crate) enum EgressTarget {
     /// The addresses of a name.
     TcpHost(HostPattern),
     Addresses(Cidr),
+    UdpAddresses(Cidr),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +70,7 @@ impl Allowlist<'_> {
                 EgressTarget::Host(host) => (true, None, host.to_string()),
                 EgressTarget::TcpHost(host) => (true, Some(EgressProtocol::Tcp), host.to_string()),
                 EgressTarget::Addresses(range) => (false, None, range.to_string()),
+                EgressTarget::UdpAddresses(range) => (false, Some(EgressProtocol::Udp), range.to_string()),
             };
             for ports in chunks(ports) {
                 groups.entry((is_host, protocol, ports)).or_default().push(text.clone());
@@ -172,6 +174,7 @@ fn add_policy(output: &mut Output<'_>, name: &str, list: &Allowlist<'_>) {
             pod_selector: Some(list.pods.selector()),
             mode: Some(list.mode),
             rules: Some(rules.to_vec()),
+            ..EgressPolicySpec::default()
         });
         let mut policy = manifest(SEALANE_VERSION, "EgressPolicy", (namespace, name), spec);
         if rules.is_empty() {

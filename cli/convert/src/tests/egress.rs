@@ -107,11 +107,32 @@ fn an_input_without_service_entries_blocks_nothing() {
 }
 
 #[test]
+fn wildcard_tcp_hosts_and_udp_addresses_become_rules_that_need_new_agents() {
+    for (fields, rules, finding) in [
+        (
+            "hosts: ['*.db.example', db.example], ports: [{number: 5432, protocol: TCP}]",
+            "{hosts: ['*.db.example', db.example], ports: [5432], protocol: TCP}",
+            "spec.hosts",
+        ),
+        (
+            "hosts: [ntp.example], addresses: [192.0.2.1], ports: [{number: 22}, {number: 123, protocol: UDP}]",
+            "{addresses: [192.0.2.1/32], ports: [22]}, {addresses: [192.0.2.1/32], ports: [123], protocol: UDP}",
+            "spec.ports[1]",
+        ),
+    ] {
+        let conversion = converted(&[STRICT, &format!("ServiceEntry a {{{fields}}}")]);
+        conversion
+            .assert_egress(&[&format!("sealane-system: {{mode: Enforce, rules: [{rules}]}}")])
+            .assert_findings(&["", finding]);
+        assert!(conversion.findings[1].reason.contains("needs agents and proxies of 0.5"));
+    }
+}
+
+#[test]
 fn an_entry_that_cannot_be_converted_allows_nothing() {
     for (fields, finding) in [
         ("hosts: [a.example, 'a b'], ports: [{number: 80, protocol: HTTP}]", "!spec.hosts[1]"),
         ("hosts: [a.example], ports: [{number: 0}]", "!spec.ports[0].number"),
-        ("hosts: ['*.example'], ports: [{number: 22}]", "spec.hosts"),
         ("hosts: [a.example], ports: [{number: 123, protocol: UDP}]", "spec.ports[0]"),
         ("hosts: [a.example], location: MESH_INTERNAL, ports: [{number: 22}]", "spec"),
         ("hosts: [a.example], addresses: [192.0.2.1]", "spec"),

@@ -20,7 +20,15 @@ pub(super) struct ServiceEntry<'a> {
 
 struct EntryPort {
     number: u16,
-    is_tcp: bool,
+    protocol: PortProtocol,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PortProtocol {
+    /// One of [`NAMING_PROTOCOLS`].
+    TlsOrHttp,
+    Tcp,
+    Udp,
 }
 
 impl<'a> ServiceEntry<'a> {
@@ -39,11 +47,17 @@ impl<'a> ServiceEntry<'a> {
             export_to.extend(default_export);
         }
         let keeps_address = spec.get("resolution").text().is_none_or(|it| it == "NONE");
+        let addresses = real_addresses(&spec, keeps_address);
         let entry = ServiceEntry {
             object,
             hosts: spec.get("hosts").items().iter().filter_map(read_host).collect(),
-            addresses: real_addresses(&spec, keeps_address),
-            ports: spec.get("ports").items().iter().filter_map(EntryPort::read).collect(),
+            ports: spec
+                .get("ports")
+                .items()
+                .iter()
+                .filter_map(|port| EntryPort::read(port, &addresses))
+                .collect(),
+            addresses,
             export_to: export_to
                 .into_iter()
                 .map(|it| if it == "." { object.namespace.clone() } else { it.to_owned() })
@@ -53,9 +67,12 @@ impl<'a> ServiceEntry<'a> {
         if spec.get("ports").items().is_empty() {
             spec.warn("has no ports, so it allows nothing");
         }
-        if entry.addresses.is_empty() && entry.ports.iter().any(|port| port.is_tcp) {
+        if entry.addresses.is_empty() && entry.ports.iter().any(|port| port.protocol == PortProtocol::Tcp) {
             if entry.hosts.iter().any(is_wildcard) {
-                spec.get("hosts").warn("a wildcard is left out at TCP ports: list exact names or addresses");
+                spec.get("hosts").warn(
+"a wildcard at a TCP port needs agents and proxies of 0.5, and allows only the addresses that the proxy sees in \
+                     the pod's DNS responses. For older agents, list exact names or addresses",
+);
             } else if keeps_address {
                 spec.get("hosts")
                     .warn("TCP ports allow only the addresses of these names, where Istio may allow any");
@@ -81,7 +98,7 @@ impl<'a> ServiceEntry<'a> {
             || self.export_to.iter().any(|it| it == "*" || Some(it.as_str()) == namespace)
     }
 
-    /// The destinations of the hosts that `filter` covers. At a TCP port, Istio ignores the hosts if there are addresses.
+    /// The destinations of the hosts that `filter` covers. At a TCP or UDP port, Istio ignores the hosts if there are addresses.
     pub(super) fn destinations(
         &self,
         filter: &HostPattern,
@@ -89,33 +106,42 @@ impl<'a> ServiceEntry<'a> {
         let hosts: Vec<_> = self.hosts.iter().filter(|host| filter.matches(host.as_str())).collect();
         let addresses = if hosts.is_empty() { &[][..] } else { &self.addresses[..] };
         self.ports.iter().flat_map(move |port| {
-            let by_name = hosts.clone().into_iter().filter_map(move |host| {
-                if port.is_tcp {
-                    (addresses.is_empty() && !is_wildcard(host)).then(|| EgressTarget::TcpHost(host.clone()))
-                } else {
-                    Some(EgressTarget::Host(host.clone()))
-                }
+            let by_name = hosts.clone().into_iter().filter_map(move |host| match port.protocol {
+                PortProtocol::TlsOrHttp => Some(EgressTarget::Host(host.clone())),
+                PortProtocol::Tcp if addresses.is_empty() => Some(EgressTarget::TcpHost(host.clone())),
+                PortProtocol::Tcp | PortProtocol::Udp => None,
             });
-            let targets = by_name.chain(addresses.iter().copied().map(EgressTarget::Addresses));
+            let targets = by_name.chain(addresses.iter().map(move |range| match port.protocol {
+                PortProtocol::Udp => EgressTarget::UdpAddresses(*range),
+                PortProtocol::TlsOrHttp | PortProtocol::Tcp => EgressTarget::Addresses(*range),
+            }));
             targets.map(move |target| AllowedDestination { target, port: Some(port.number) })
         })
     }
 }
 
 impl EntryPort {
-    fn read(port: &Field<'_>) -> Option<Self> {
+    fn read(port: &Field<'_>, addresses: &[Cidr]) -> Option<Self> {
         port.get("name").accept();
         let protocol = port.get("protocol").text().unwrap_or_default().to_ascii_uppercase();
         let target = port.get("targetPort").integer::<u16>();
         let number = read_port(&port.get("number"))?;
-        if protocol == "UDP" {
-            port.warn("is left out: an enforced EgressPolicy refuses UDP to the outside, except DNS");
-            return None;
-        }
+        let protocol = match protocol.as_str() {
+            "UDP" if addresses.is_empty() => {
+                port.warn("is left out, because a UDP rule needs addresses: an enforced EgressPolicy refuses other UDP to the outside, except DNS");
+                return None;
+            }
+            "UDP" => {
+                port.warn("gives a rule with protocol: UDP, which needs agents and proxies of 0.5. For an older agent, the policy is invalid");
+                PortProtocol::Udp
+            }
+            name if NAMING_PROTOCOLS.contains(&name) => PortProtocol::TlsOrHttp,
+            _ => PortProtocol::Tcp,
+        };
         if target.is_some_and(|target| target != number) {
             port.get("targetPort").warn(format!("is left out: pods connect to port {number}"));
         }
-        Some(EntryPort { number, is_tcp: !NAMING_PROTOCOLS.contains(&protocol.as_str()) })
+        Some(EntryPort { number, protocol })
     }
 }
 
