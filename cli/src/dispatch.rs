@@ -261,9 +261,13 @@ fn multi_thread_runtime() -> Result<Runtime> {
 }
 
 fn capture(args: &sealane_capture::CaptureArgs) -> Result<()> {
-    sealane_capture::write(args)?;
-    args.wait_for_admin_port
-        .map_or(Ok(()), |port| run_single_threaded(sealane_node::wait_for_sidecar(port.get())))
+    run_single_threaded(async {
+        if let Some(warning) = sealane_capture::write(args)? {
+            tracing::warn!(%warning, "wrote the capture rules without the reports of UDP");
+        }
+        let Some(port) = args.wait_for_admin_port else { return Ok(()) };
+        sealane_node::wait_for_sidecar(port.get()).await
+    })
 }
 
 /// Runs a command on one thread, with warnings logged to standard error.

@@ -57,8 +57,8 @@ pub const FEATURE_REQUESTS: &str = "requests";
 pub const FEATURE_PROXY_ERRORS: &str = "proxy-errors";
 /// The agent sends EgressPolicies and keeps observed calls. The proxy enforces the policies, and reports the calls.
 pub const FEATURE_EGRESS: &str = "egress";
-/// The proxy allows all ports of a range in an EgressPolicy. Without it, a proxy allows only the first.
-pub const FEATURE_EGRESS_PORT_RANGES: &str = "egress-port-ranges";
+/// The proxy enforces the port ranges, the UDP rules and the field `strict` of an EgressPolicy.
+pub const FEATURE_EGRESS_V2: &str = "egress-v2";
 /// The proxy reads `ProxyDelta.cluster_addresses`.
 pub const FEATURE_CLUSTER_ADDRESSES: &str = "cluster-addresses";
 

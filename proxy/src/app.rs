@@ -388,6 +388,9 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         identity_header_ports: args.identity_header_ports.clone(),
         supervisor,
     });
+    if args.capture_dns {
+        background.spawn(crate::outbound::egress::datagrams::serve(Arc::clone(&context)));
+    }
     let inbound_address = listeners.traffic.inbound.as_ref().map(TcpListener::local_addr).transpose()?;
     let discovery = discovery_client(&args, &context, &identity_manager, inbound_address);
     let (results, probed) = mpsc::channel(PROBE_RESULT_QUEUE_LEN);
@@ -570,7 +573,7 @@ fn hello(args: &Args, inbound: Option<SocketAddr>) -> wire::ProxyHello {
     hello.features.push(sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_EGRESS.to_owned());
-    hello.features.push(sealane_proto::hello::FEATURE_EGRESS_PORT_RANGES.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_EGRESS_V2.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_CLUSTER_ADDRESSES.to_owned());
     if args.node_worker {
         hello.features.push(sealane_proto::hello::FEATURE_NODE_WORKER.to_owned());

@@ -48,6 +48,7 @@ use crate::tls::read_hello::HelloReadError;
 use call::OutboundCall;
 use connect::{ConnectAttempts, record_success};
 use connection_route::{ConnectionRoute, ConnectionRouteError, read_server_name};
+use egress::service_endpoint;
 use failure::RelayFailure;
 use inspection::Inspection;
 use sealane_core::diagnostics::summary::CallFailureReason;
@@ -157,7 +158,13 @@ fn admit(
         connection_route::route(&snapshot, resolved, from.ip(), None, server_name?.as_deref())
     });
     match route {
-        Ok(route) => Some((route, connection)),
+        Ok(route) => match service_endpoint::first_if_all_refused(&route.port) {
+            None => Some((route, connection)),
+            Some(endpoint) => {
+                service_endpoint::refuse(context, connection, endpoint);
+                None
+            }
+        },
         Err(error) => {
             // The connection log names the service only if it is imported, so count this failure for the service separately.
             count_failure(error.to_failure());

@@ -62,8 +62,9 @@ spec:
                     size(dyn(self)) ==
                     (has(self.podSelector) ? 1 : 0)
                     + (has(self.mode) ? 1 : 0)
+                    + (has(self.strict) ? 1 : 0)
                     + (has(self.rules) ? 1 : 0)
-                  message: "has an unknown field, or a field without a value; its fields are podSelector, mode, rules"
+                  message: "has an unknown field, or a field without a value; its fields are podSelector, mode, strict, rules"
                 - rule: >-
                     !has(oldSelf.podSelector)
                     || !(has(oldSelf.podSelector.matchLabels) && size(oldSelf.podSelector.matchLabels) > 0
@@ -156,6 +157,17 @@ spec:
                   type: string
                   enum: [Enforce, Audit]
                   default: Enforce
+                strict:
+                  nullable: true
+                  description: >-
+                    The traffic that an enforced policy also refuses unless the addresses of a rule allow it. Otherwise that traffic
+                    passes and is reported. ServiceEndpoints covers the endpoints of Services that are no pods of the cluster.
+                    PrivateUDP covers UDP to private addresses outside the cluster.
+                  type: array
+                  minItems: 1
+                  maxItems: 2
+                  x-kubernetes-list-type: atomic
+                  items: {type: string, maxLength: 16, enum: [ServiceEndpoints, PrivateUDP]}
                 rules:
                   description: The allowed destinations, with at most 10,000 hosts and 10,000 address ranges in all. An empty list allows none.
                   type: array
@@ -177,6 +189,8 @@ spec:
                         message: a rule needs hosts or addresses
                       - rule: "!has(self.hosts) || has(self.ports)"
                         message: a rule with hosts needs ports
+                      - rule: "!has(self.protocol) || self.protocol != 'UDP' || !has(self.hosts)"
+                        message: a rule for UDP takes only addresses, because a datagram names no host
                       - rule: "!has(self.via) || !has(self.addresses)"
                         message: addresses cannot be used with via, because an exit connects only to hosts
                       - rule: "!has(self.via) || !has(self.ports) || self.ports.all(port, type(port) == int)"
@@ -201,7 +215,7 @@ spec:
                       ports:
                         nullable: true
                         description: >-
-                          The TCP ports, as numbers or as ranges such as 11000-11999. A rule without hosts may omit them, and then allows
+                          The ports, as numbers or as ranges such as 11000-11999. A rule without hosts may omit them, and then allows
                           all ports.
                         type: array
                         minItems: 1
@@ -212,9 +226,11 @@ spec:
                         nullable: true
                         description: >-
                           With TCP, DNS must have resolved a name that matches one of the hosts to the dialled address. If protocol is
-                          not set, the hosts are compared with the TLS server name or the HTTP Host header.
+                          not set, the hosts are compared with the TLS server name or the HTTP Host header. A rule with UDP allows
+                          datagrams to its addresses, and no connections.
                         type: string
-                        enum: [TCP]
+                        maxLength: 3
+                        enum: [TCP, UDP]
                       via:
                         nullable: true
                         description: >-

@@ -318,7 +318,7 @@ impl SidecarInjector {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         PodReview {
             required_capture: index.required_capture(&namespace, &labels),
-            egress: EgressCapturePlan::of(&index, &namespace, &labels, &ranges),
+            egress: EgressCapturePlan::of(&index, (&namespace, &labels), None, &ranges),
             is_egress_unknown: index.egress_knowledge == KindKnowledge::Unknown,
             namespace,
             pod,

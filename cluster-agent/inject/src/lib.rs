@@ -32,7 +32,7 @@ mod strip;
 mod uid;
 mod webhook_config;
 
-pub use egress::EgressCapturePlan;
+pub use egress::{EgressCapturePlan, UdpRejectPlan};
 pub use ingress_pod::IngressPodArgs;
 pub use namespaces::RootNamespaces;
 pub use options::ProxyOptions;

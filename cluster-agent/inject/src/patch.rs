@@ -15,7 +15,7 @@ use sealane_agent_identity::roots_config_map;
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
     CAPTURE_CONTAINER, DEFAULT_PROXY_UID, EXCLUDE_CIDRS_ANNOTATION, EXCLUDE_PORTS_ANNOTATION, INJECTED_MESH,
-    INJECTED_UDP_REJECT, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+    INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
@@ -108,10 +108,8 @@ pub(super) fn inject(
     if let (CapturePlan::Redirect(..), Some(uid)) = (capture, options.uid.0) {
         annotations.push((INJECTED_UID, uid.to_string()));
     }
-    if let (CapturePlan::Redirect(..), Some(egress)) = (capture, &options.egress)
-        && egress.reject_udp_outside.is_some()
-    {
-        annotations.push((INJECTED_UDP_REJECT, true.to_string()));
+    if let (CapturePlan::Redirect(..), Some(egress)) = (capture, &options.egress) {
+        annotations.extend(egress.annotations());
     }
     if (is_inbound || options.meshed) && !options.open_ports.is_empty() {
         // Copy the ports that bypass the sidecar into the pod's annotation: they may come from the namespace. Meshed
@@ -214,6 +212,9 @@ fn rules(
     args.extend(inbound.into_iter().flat_map(InboundCapturePlan::rules_args));
     args.extend(options.egress.iter().flat_map(EgressCapturePlan::rules_args));
     let mut container = container(CAPTURE_CONTAINER, &args, options, settings);
+    if let Some(env) = options.egress.as_ref().and_then(EgressCapturePlan::rules_env) {
+        container["env"] = env;
+    }
     // Run as root, because container runtimes grant added capabilities only to root. NET_ADMIN applies only to the pod's
     // network namespace.
     container["securityContext"] = json!({

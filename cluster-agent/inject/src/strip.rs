@@ -6,7 +6,8 @@ use super::patch::{IDENTITY_VOLUME, STATE_VOLUME};
 use super::{INJECTED_BY, inbound, mesh};
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_CAPTURE_PORTS, INBOUND_PORT};
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UDP_RULES, INJECTED_UID, PROXY_CONTAINER,
+    STATUS_ANNOTATION,
 };
 use serde_json::{Value, json};
 
@@ -31,6 +32,7 @@ pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
         INJECTED_BY,
         INJECTED_MESH,
         INJECTED_UDP_REJECT,
+        INJECTED_UDP_RULES,
         INJECTED_UID,
         INBOUND_PORT,
         INBOUND_CAPTURE,

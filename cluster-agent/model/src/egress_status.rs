@@ -2,7 +2,7 @@
 //!
 //! An invalid policy has no findings, because the source reports it with its file.
 
-use crate::index::{ClusterIndex, IndexedEgressPolicy, PodInfo, PolicyKey};
+use crate::index::{ClusterIndex, IndexedEgressPolicy, PodInfo, PolicyKey, udp_fingerprint};
 use crate::policy_status::{PolicyStatus, privileged_message, too_many_labels_message};
 use crate::proxy_config::{ProxyStatus, SharedProxyConfig};
 use crate::truncated_list::TruncatedList;
@@ -11,7 +11,7 @@ use sealane_core::labels::{EXCLUDE_CIDRS_ANNOTATION, EXCLUDE_PORTS_ANNOTATION};
 use sealane_core::name::PodKey;
 use sealane_proto::hello::FEATURE_EGRESS;
 use sealane_route::access::PolicyMode;
-use sealane_route::egress::Via;
+use sealane_route::egress::{MAX_UDP_DESTINATIONS, StrictCheck, Via};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,8 +21,10 @@ enum EnforcementGap {
     PodsWithoutProxy,
     NotCaptured,
     OutdatedProxies,
-    PortRangesUnsupported,
+    FieldsUnsupported,
     UdpNotRejected,
+    UdpRulesOutdated,
+    TooManyUdpRules,
     Overridden,
     ExcludedPorts,
     PrivilegedContainers,
@@ -34,8 +36,9 @@ impl EnforcementGap {
         match self {
             Self::PodsWithoutProxy => ReportReason::PodsWithoutProxy,
             Self::NotCaptured => ReportReason::NotCaptured,
-            Self::OutdatedProxies | Self::PortRangesUnsupported => ReportReason::OutdatedProxies,
-            Self::UdpNotRejected => ReportReason::UdpNotRejected,
+            Self::OutdatedProxies | Self::FieldsUnsupported => ReportReason::OutdatedProxies,
+            Self::UdpNotRejected | Self::UdpRulesOutdated => ReportReason::UdpNotRejected,
+            Self::TooManyUdpRules => ReportReason::TooManyUdpRules,
             Self::Overridden => ReportReason::Overridden,
             Self::ExcludedPorts => ReportReason::ExcludedPorts,
             Self::PrivilegedContainers => ReportReason::PrivilegedContainers,
@@ -56,11 +59,18 @@ impl EnforcementGap {
             Self::OutdatedProxies => {
                 format!("the proxies of these pods are too old: {pods}. Replace these proxies")
             }
-            Self::PortRangesUnsupported => format!(
-                "the proxies of these pods are too old for port ranges, and allow only the first port of each: {pods}. Replace these proxies"
+            Self::FieldsUnsupported => format!(
+                "the proxies of these pods ignore strict and UDP rules, and allow only the first port of a range: {pods}. Replace these proxies"
             ),
             Self::UdpNotRejected => format!(
                 "these pods started before the policy was enforced, so only their TCP is restricted: {pods}. Replace them"
+            ),
+            Self::UdpRulesOutdated => format!(
+                "these pods started before their UDP rules or strict: [PrivateUDP] changed, and keep the earlier ones: {pods}. Replace them"
+            ),
+            Self::TooManyUdpRules => format!(
+                "the policies of these pods allow more than {MAX_UDP_DESTINATIONS} pairs of an address and a port for UDP, and the rest \
+                 is rejected: {pods}. Use wider ranges"
             ),
             Self::ExcludedPorts => format!(
                 "these pods reach some ports or addresses without their proxies, because the annotation {EXCLUDE_PORTS_ANNOTATION} or \
@@ -81,8 +91,8 @@ impl EnforcementGap {
 #[derive(Debug, Default)]
 pub struct ProxyEgressGaps {
     by_pod: BTreeMap<String, EnforcementGap>,
-    /// These concern only a policy with a port range.
-    without_port_ranges: BTreeSet<String>,
+    /// These concern only a policy with a port range, a UDP rule or `strict`.
+    without_egress_v2: BTreeSet<String>,
 }
 
 impl ProxyEgressGaps {
@@ -94,7 +104,7 @@ impl ProxyEgressGaps {
             let outdated = proxy.lacks(FEATURE_EGRESS).then_some(EnforcementGap::OutdatedProxies);
             let gap = outdated.or(proxy.bypassed.is_some().then_some(EnforcementGap::NotCaptured));
             gaps.by_pod.extend(gap.map(|gap| (pod.clone(), gap)));
-            gaps.without_port_ranges.extend(proxy.lacks_only_port_ranges().then(|| pod.clone()));
+            gaps.without_egress_v2.extend(proxy.lacks_only_egress_v2().then(|| pod.clone()));
         }
         gaps
     }
@@ -131,16 +141,16 @@ impl PolicyCheck<'_> {
     /// `None` if the policy selects no pod.
     fn gaps(&self, proxies: &ProxyEgressGaps) -> Option<PodsByGap> {
         let mut gaps = None;
-        let has_port_ranges = self.policy.rules.iter().any(|rule| !rule.port_ranges.is_empty());
+        let needs_v2 = self.policy.needs_egress_v2();
         let pods = self.index.pods_in_scope(self.key);
         for (name, pod) in pods.filter(|(_, pod)| self.policy.selector.selects(&pod.labels)) {
             let gaps = gaps.get_or_insert_with(PodsByGap::new);
             let of_proxy = self.gap_of(name, pod, proxies);
             let of_spec =
                 (of_proxy != Some(EnforcementGap::PodsWithoutProxy)).then(|| self.gaps_in_spec(name, pod));
-            let of_ranges = (has_port_ranges && proxies.without_port_ranges.contains(&name.to_string()))
-                .then_some(EnforcementGap::PortRangesUnsupported);
-            for gap in of_proxy.into_iter().chain(of_ranges).chain(of_spec.into_iter().flatten()) {
+            let of_fields = (needs_v2 && proxies.without_egress_v2.contains(&name.to_string()))
+                .then_some(EnforcementGap::FieldsUnsupported);
+            for gap in of_proxy.into_iter().chain(of_fields).chain(of_spec.into_iter().flatten()) {
                 gaps.entry(gap).or_default().add(name);
             }
         }
@@ -153,9 +163,7 @@ impl PolicyCheck<'_> {
             return Some(EnforcementGap::PodsWithoutProxy);
         }
         proxies.by_pod.get(&name.to_string()).copied().or_else(|| match self.policy.mode {
-            PolicyMode::Enforce => {
-                (pod.mesh.injected && !pod.mesh.rejects_udp).then_some(EnforcementGap::UdpNotRejected)
-            }
+            PolicyMode::Enforce => self.udp_gap(name, pod),
             PolicyMode::Audit => {
                 let mut others = self.index.egress_policies_of(&name.namespace, &pod.labels).into_iter();
                 others
@@ -165,6 +173,18 @@ impl PolicyCheck<'_> {
                     .then_some(EnforcementGap::Overridden)
             }
         })
+    }
+
+    /// Compares the pod's UDP rules with its policies. Only a sidecar's rules can be outdated, because they never change.
+    fn udp_gap(&self, name: &PodKey, pod: &PodInfo) -> Option<EnforcementGap> {
+        let (allowlist, is_truncated) = self.index.udp_allowlist_of(&name.namespace, &pod.labels);
+        if pod.mesh.injected && !pod.mesh.rejects_udp {
+            Some(EnforcementGap::UdpNotRejected)
+        } else if pod.mesh.injected && pod.mesh.udp_fingerprint != udp_fingerprint(&allowlist) {
+            Some(EnforcementGap::UdpRulesOutdated)
+        } else {
+            is_truncated.then_some(EnforcementGap::TooManyUdpRules)
+        }
     }
 
     /// The ways around the policy that a meshed pod's own annotations, labels and containers open.
@@ -226,7 +246,14 @@ impl PolicyCheck<'_> {
                 );
             }
         }
-        status.derive_condition(ConditionType::Enforced, "it applies to all of its pods");
+        let lenient = StrictCheck::ALL.into_iter().filter(|check| !self.policy.strict.contains(check));
+        let message = match Vec::from_iter(lenient.map(StrictCheck::as_str)).join(" and ") {
+            lenient if lenient.is_empty() => "it applies to all of its pods".to_owned(),
+            lenient => format!(
+                "it applies to all of its pods, and only reports {lenient}, which spec.strict does not list"
+            ),
+        };
+        status.derive_condition(ConditionType::Enforced, &message);
     }
 
     fn selector_typo(&self) -> Option<String> {

@@ -25,6 +25,7 @@ mod node;
 mod node_mode;
 mod node_outage;
 mod object_key;
+mod outside_endpoints;
 mod parse_error;
 mod pod;
 mod pod_cidrs;
@@ -61,10 +62,11 @@ pub use mesh_changes::MeshChanges;
 pub use namespace::{InvalidSelectorTerm, NamespacePart, NamespaceSelector};
 pub use node::NodeInfo;
 pub use node_mode::{NoWorkerReason, NodeProxyInstallation, PodNodeState, WorkerCondition, WorkerError};
+pub(crate) use outside_endpoints::is_api_server;
 pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, PodSettings, SidecarBypass};
 pub use pod_mesh::PodMeshSettings;
 pub use pod_table::PodTable;
-pub use policy::{IndexedEgressPolicy, IndexedPolicy, PolicyKey};
+pub use policy::{IndexedEgressPolicy, IndexedPolicy, PolicyKey, udp_fingerprint};
 pub use port_mappings::{ExternalFrontends, HostPort};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,

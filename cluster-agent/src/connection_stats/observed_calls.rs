@@ -4,8 +4,10 @@ use super::buckets::WindowBuckets;
 use super::{ProxyStatsCollector, ReportingProxy};
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::observed_calls::{CallReporter, ObservedCalls};
-use sealane_core::diagnostics::observed::CallReport;
-use sealane_core::diagnostics::outside::OutsideTraffic;
+use sealane_core::diagnostics::observed::{CallReport, NameCaveat, ObservedCall};
+use sealane_core::diagnostics::outside::{
+    EgressVerdict, OutsideDestination, OutsideHost, OutsideProtocol, OutsideTraffic,
+};
 use sealane_proto::Wire;
 use sealane_proto::convert::InvalidMessage;
 use sealane_proto::summary::v1 as wire;
@@ -39,6 +41,21 @@ fn load(path: &Path) -> Result<Option<ObservedCalls>, LoadError> {
     Ok(file::read_if_exists(path, MAX_FILE_BYTES)?.as_deref().map(ObservedCalls::decode).transpose()?)
 }
 
+/// Removes what the proxy could not know to be inside the cluster: UDP to a node, and an endpoint whose pod was not yet indexed.
+fn remove_cluster_hosts(report: &mut CallReport, index: &ClusterIndex) {
+    let is_inside = |to: &OutsideDestination| {
+        let OutsideHost::Address(address) = to.host else { return false };
+        index.is_pod_address(address) || to.protocol == OutsideProtocol::Udp && index.is_node_address(address)
+    };
+    report
+        .outside
+        .edges
+        .retain(|edge, _| edge.verdict == EgressVerdict::Refused || !is_inside(&edge.destination));
+    report.calls.retain(|record| {
+        !matches!(&record.call, ObservedCall::Outside(to, Some(NameCaveat::ServiceEndpoint)) if is_inside(to))
+    });
+}
+
 impl ProxyStatsCollector {
     fn calls(&self) -> MutexGuard<'_, CallStore> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
@@ -58,13 +75,14 @@ impl ProxyStatsCollector {
         report: wire::CallReport,
         index: &ClusterIndex,
     ) {
-        let report = match CallReport::from_wire(report) {
+        let mut report = match CallReport::from_wire(report) {
             Ok(report) => report,
             Err(error) => {
                 tracing::debug!(proxy = proxy.id, %error, "ignoring invalid calls from a proxy");
                 CallReport { has_overflowed: true, ..CallReport::default() }
             }
         };
+        remove_cluster_hosts(&mut report, index);
         let mut store = self.calls();
         if report.has_overflowed || !report.calls.is_empty() {
             store.list.record_report(reporter, &report, index, clock::now());

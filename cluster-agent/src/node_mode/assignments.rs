@@ -1,6 +1,6 @@
 //! Computes which pods each node serves, and which conditions their workers' states ask for. Pure.
 
-use sealane_agent_inject::{EgressCapturePlan, ProxyOptions};
+use sealane_agent_inject::{EgressCapturePlan, ProxyOptions, UdpRejectPlan};
 use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState, PortSet, WorkerCondition};
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::labels::WORKLOAD_API_VOLUME;
@@ -80,6 +80,18 @@ impl NodeAssignments {
     }
 }
 
+fn egress_capture(plan: EgressCapturePlan) -> EgressCapture {
+    let Some(UdpRejectPlan { cluster_ranges, allowlist }) = plan.udp_reject else {
+        return EgressCapture::default();
+    };
+    EgressCapture {
+        reject_udp: true,
+        cluster_ranges: cluster_ranges.iter().map(ToString::to_string).collect(),
+        allowed_udp: allowlist.destinations.iter().map(ToString::to_string).collect(),
+        reject_private_udp: allowlist.rejects_private,
+    }
+}
+
 fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool) -> EnrolledPod {
     let options = ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name)).ok();
     let inbound_ports =
@@ -101,10 +113,8 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
         uid: pod.uid.clone().unwrap_or_default(),
         addresses: pod.ips.iter().copied().map(field::address_bytes).collect(),
         grant: String::new(),
-        egress: EgressCapturePlan::of(index, &key.namespace, &pod.labels, &[]).map(|plan| EgressCapture {
-            reject_udp: plan.reject_udp_outside.is_some(),
-            cluster_ranges: plan.reject_udp_outside.iter().flatten().map(ToString::to_string).collect(),
-        }),
+        egress: EgressCapturePlan::of(index, (&key.namespace, &pod.labels), pod.node.as_deref(), &[])
+            .map(egress_capture),
         settings: options.map(|options| WorkerSettings {
             proxy_flags: options.proxy_flags(),
             excluded_ports: numbers(&options.excluded_ports),

@@ -23,7 +23,7 @@ const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_BYTES_PER_SECOND: u32 = 1024;
 
 /// The messages for the two kinds of sidecars.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct PublishedAddresses {
     /// The range of imports and the Service CIDRs.
     ranges_only: Arc<wire::ClusterAddresses>,

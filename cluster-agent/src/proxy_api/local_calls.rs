@@ -68,7 +68,8 @@ impl SubscriptionRegistry {
         if !changes.pods.is_empty() {
             self.pod_changes.send_replace(());
         }
-        if !changes.addresses.is_empty() {
+        // A changed EgressPolicy marks only pods, and decides whether the addresses include outside endpoints.
+        if !changes.addresses.is_empty() || !changes.pods.is_empty() {
             self.address_changes.send_replace(());
         }
         if changes.addresses.is_empty() && changes.services.is_empty() && changes.pods.is_empty() {

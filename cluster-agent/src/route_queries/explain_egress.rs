@@ -172,14 +172,17 @@ fn rule_name(rule: &MatchedRule<'_>) -> String {
 
 /// How a DNS answer could make these policies allow the target after all.
 fn dns_exception(denial: EgressDenial<'_>, target: &OutsideTarget) -> Option<&'static str> {
-    let mut rules =
-        denial.policies.iter().flat_map(|policy| &policy.rules).filter(|rule| rule.has_port(target.port()));
+    let mut rules = denial
+        .policies
+        .iter()
+        .flat_map(|policy| &policy.rules)
+        .filter(|rule| !rule.is_udp() && rule.has_port(target.port()));
     match target {
         OutsideTarget::Name(..) => rules
             .any(|rule| !rule.addresses.is_empty())
             .then_some(", unless the name resolves to one of its addresses"),
         OutsideTarget::Address(_) => rules
-            .any(|rule| rule.is_tcp && !rule.hosts.is_empty())
+            .any(|rule| rule.is_tcp() && !rule.hosts.is_empty())
             .then_some(", unless one of its TCP hosts resolves to this address"),
     }
 }
@@ -187,7 +190,7 @@ fn dns_exception(denial: EgressDenial<'_>, target: &OutsideTarget) -> Option<&'s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_route::egress::{EgressPolicy, EgressRule, Via};
+    use sealane_route::egress::{EgressPolicy, EgressProtocol, EgressRule, Via};
     use sealane_route::hostname::HostPattern;
 
     fn predicted(mode: PolicyMode, sharing: ConfigSharing, target: &str) -> String {
@@ -199,7 +202,7 @@ mod tests {
         let clusters = ["west", "north"].map(|name| name.parse().unwrap()).to_vec();
         let rules = vec![
             rule("*.a.test", 443),
-            EgressRule { is_tcp: true, ..rule("db.test", 5432) },
+            EgressRule { protocol: Some(EgressProtocol::Tcp), ..rule("db.test", 5432) },
             EgressRule {
                 addresses: vec!["192.0.2.0/24".parse().unwrap()],
                 ports: vec![22],
@@ -214,6 +217,7 @@ mod tests {
             name: "shop/web".to_owned(),
             mode,
             is_ceiling: false,
+            strict: Vec::new(),
             rules,
         }]);
         let (verdict, message) = predict(&table, &target.parse().unwrap(), sharing);

@@ -142,7 +142,7 @@ pub(crate) fn egress_rules(calls: &[&SeenCall]) -> Vec<SuggestedRule> {
     rules.collect()
 }
 
-/// What a reviewer must know about the names that were not verified.
+/// What a reviewer must know about the hosts that were not verified.
 pub(crate) fn caveat_notes(calls: &[&SeenCall]) -> Vec<String> {
     let mut hosts = BTreeMap::<_, BTreeSet<&str>>::new();
     for call in calls {
@@ -158,6 +158,9 @@ pub(crate) fn caveat_notes(calls: &[&SeenCall]) -> Vec<String> {
             ),
             PeerCaveat::LookupFailed => format!(
                 "the proxy could not resolve {hosts}, so the dialled address has a rule too: delete that rule if the name resolves in the pod"
+            ),
+            PeerCaveat::ServiceEndpoint => format!(
+                "the calls to {hosts} went through a Service: a policy needs their rules only with strict: [ServiceEndpoints]"
             ),
             PeerCaveat::EncryptedClientHello => format!(
                 "{hosts} may be the public name of Encrypted Client Hello (ECH), which allows every site behind it: list the true host with protocol: TCP instead"

@@ -142,7 +142,7 @@ pub struct EgressRow {
     pub host: String,
     /// The port.
     pub port: u16,
-    /// How the client named the host: `TLS` or `HTTP`. It is `TCP` if the client sent no name.
+    /// How the client named the host: `TLS` or `HTTP`. It is `TCP` if the client sent no name, and `UDP` for datagrams.
     pub protocol: String,
     /// The verdict.
     pub verdict: EgressOutcome,
@@ -168,6 +168,7 @@ impl EgressRow {
             OutsideProtocol::Tls => "TLS",
             OutsideProtocol::Http => "HTTP",
             OutsideProtocol::Tcp => "TCP",
+            OutsideProtocol::Udp => "UDP",
         };
         EgressRow {
             from_cluster: cluster.to_string(),

@@ -202,7 +202,7 @@ pub struct OutsidePeer {
     pub address: Option<IpAddr>,
     /// Whether a rule cannot use a name that the client sends.
     pub is_tcp: bool,
-    /// Why the name is not known to have the address. Agents of 0.4 do not send it.
+    /// Why the host is not known to be what the client has dialled. Agents of 0.4 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caveat: Option<PeerCaveat>,
     /// The exit that the present policies choose.
@@ -217,6 +217,7 @@ impl OutsidePeer {
             PeerCaveat::OtherAddresses => NameCaveat::OtherAddresses,
             PeerCaveat::EncryptedClientHello => NameCaveat::EncryptedClientHello,
             PeerCaveat::LookupFailed => NameCaveat::LookupFailed,
+            PeerCaveat::ServiceEndpoint => NameCaveat::ServiceEndpoint,
         });
         ObservedHost {
             name: HostName::parse(&self.host),
@@ -238,6 +239,8 @@ pub enum PeerCaveat {
     EncryptedClientHello,
     /// The nameservers failed.
     LookupFailed,
+    /// The host is an endpoint of a Service.
+    ServiceEndpoint,
 }
 
 impl From<NameCaveat> for PeerCaveat {
@@ -246,6 +249,7 @@ impl From<NameCaveat> for PeerCaveat {
             NameCaveat::OtherAddresses => PeerCaveat::OtherAddresses,
             NameCaveat::EncryptedClientHello => PeerCaveat::EncryptedClientHello,
             NameCaveat::LookupFailed => PeerCaveat::LookupFailed,
+            NameCaveat::ServiceEndpoint => PeerCaveat::ServiceEndpoint,
         }
     }
 }

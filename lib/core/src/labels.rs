@@ -35,6 +35,8 @@ pub const PROXY_UID: &str = "sealane.dev/proxy-uid";
 pub const INJECTED_UID: &str = "sealane.dev/injected-uid";
 /// The annotation that is `true` if a sidecar's capture rules reject UDP to the outside, as an enforced EgressPolicy needs.
 pub const INJECTED_UDP_REJECT: &str = "sealane.dev/injected-udp-reject";
+/// The annotation with a fingerprint of the UDP rules and the `strict` check that a sidecar's capture rules enforce.
+pub const INJECTED_UDP_RULES: &str = "sealane.dev/injected-udp-rules";
 /// The annotation of a pod or a namespace that lists the destination ports that are not captured.
 pub const EXCLUDE_PORTS_ANNOTATION: &str = "sealane.dev/exclude-ports";
 /// The annotation of a pod or a namespace that lists the destination ranges that are not captured.

@@ -9,8 +9,11 @@ mod observed;
 mod policy;
 mod table;
 
+pub use crate::spec::{EgressProtocol, StrictCheck};
 pub use answer::{AnsweredName, answered_names, may_be_service};
 pub use destination::{EgressDestination, HostBinding, HostName, is_host_local};
 pub use observed::{ClaimLookup, ClaimSource, ObservedHost, RefusalCause, RuleTarget};
 pub use policy::{EgressPolicy, EgressRule, Via};
-pub use table::{EgressDecision, EgressDenial, EgressPath, EgressTable, MatchedRule};
+pub use table::{
+    AddressVerdict, EgressDecision, EgressDenial, EgressPath, EgressTable, MAX_UDP_DESTINATIONS, MatchedRule,
+};

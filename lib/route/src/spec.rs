@@ -19,7 +19,7 @@ pub use access::{
 };
 pub use egress::{
     EgressPolicySpec, EgressProtocol, EgressRuleSpec, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, PortEntry,
-    ViaSpec,
+    StrictCheck, ViaSpec,
 };
 pub use field_path::FieldPath;
 pub use reader::{NO_VALUE_ERROR, PartialSpec};

@@ -14,7 +14,7 @@ use sealane_route::access::{
     AccessPolicy, AccessRule, Authorizer, AuthorizerProtocol, PathPattern, PolicyMode, RuleAction, TokenRule,
     is_authorizer_header,
 };
-use sealane_route::egress::{EgressRule, Via};
+use sealane_route::egress::{EgressProtocol, EgressRule, StrictCheck, Via};
 use sealane_route::hostname::HostPattern;
 use sealane_route::port_range::PortRange;
 use std::fmt::Display;
@@ -191,20 +191,39 @@ fn decode_authorizer(message: wire::Authorizer) -> Result<Authorizer, InvalidMes
     })
 }
 
+/// Encodes the `strict` of an EgressPolicy.
+#[must_use]
+pub fn encode_strict(checks: &[StrictCheck]) -> Vec<i32> {
+    let encode = |check: &StrictCheck| match check {
+        StrictCheck::ServiceEndpoints => wire::StrictCheck::ServiceEndpoints,
+        StrictCheck::PrivateUdp => wire::StrictCheck::PrivateUdp,
+    };
+    checks.iter().map(|check| encode(check).into()).collect()
+}
+
+/// Decodes the `strict` of an EgressPolicy. It leaves out the checks of newer versions, for which the agent reports this proxy.
+#[must_use]
+pub fn decode_strict(numbers: &[i32]) -> Vec<StrictCheck> {
+    StrictCheck::ALL.into_iter().filter(|check| numbers.contains(&encode_strict(&[*check])[0])).collect()
+}
+
 /// Encodes a rule of an EgressPolicy.
 ///
 /// `ports` also gets the first port of each range. An older proxy would otherwise read a rule with only ranges as one for all ports,
 /// in its stream or in a saved configuration.
 #[must_use]
 pub fn encode_egress_rule(rule: &EgressRule) -> wire::EgressRule {
-    let EgressRule { hosts, addresses, ports, port_ranges, is_tcp, via } = rule;
+    let EgressRule { hosts, addresses, ports, port_ranges, protocol: _, via } = rule;
+    let (addresses, udp_addresses) =
+        if rule.is_udp() { (Vec::new(), texts(addresses)) } else { (texts(addresses), Vec::new()) };
     let first_ports = port_ranges.iter().map(|range| range.first());
     wire::EgressRule {
         hosts: texts(hosts),
-        addresses: texts(addresses),
+        addresses,
+        udp_addresses,
         ports: ports.iter().copied().chain(first_ports).map(u32::from).collect(),
         port_range_ends: port_ranges.iter().map(|range| range.last().into()).collect(),
-        tcp: *is_tcp,
+        tcp: rule.is_tcp(),
         via: via.as_ref().map(encode_via),
     }
 }
@@ -214,14 +233,18 @@ pub fn encode_egress_rule(rule: &EgressRule) -> wire::EgressRule {
 /// # Errors
 /// Fails if a field is invalid.
 pub fn decode_egress_rule(message: wire::EgressRule) -> Result<EgressRule, InvalidMessage> {
-    let wire::EgressRule { hosts, addresses, ports, port_range_ends, tcp, via } = message;
+    let wire::EgressRule { hosts, addresses, udp_addresses, ports, port_range_ends, tcp, via } = message;
+    let (protocol, addresses) = match udp_addresses.is_empty() {
+        true => (tcp.then_some(EgressProtocol::Tcp), addresses),
+        false => (Some(EgressProtocol::Udp), udp_addresses),
+    };
     let (ports, port_ranges) = decode_egress_ports(&ports, &port_range_ends)?;
     Ok(EgressRule {
         hosts: parse_each(&hosts, "rules.hosts", HostPattern::parse)?,
         addresses: parse_each(&addresses, "rules.addresses", str::parse::<Cidr>)?,
         ports,
         port_ranges,
-        is_tcp: tcp,
+        protocol,
         via: via.map(decode_via).transpose()?,
     })
 }

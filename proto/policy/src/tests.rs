@@ -41,7 +41,7 @@ fn egress_rule() -> EgressRule {
         addresses: vec!["2001:db8::/32".parse().unwrap()],
         ports: vec![5432],
         port_ranges: vec![PortRange::new(11000, 11999).unwrap(), PortRange::new(20, 21).unwrap()],
-        is_tcp: true,
+        protocol: Some(EgressProtocol::Tcp),
         via: Some(Via {
             service: ServiceKey::parse("shop/db").unwrap(),
             clusters: vec!["west".parse().unwrap()],
@@ -58,6 +58,16 @@ fn every_field_survives_the_round_trip() {
         assert_eq!(decode_access_policy(encode_access_policy(&policy)), Ok(policy));
     }
     assert_eq!(decode_egress_rule(encode_egress_rule(&egress_rule())), Ok(egress_rule()));
+    assert_eq!(decode_strict(&encode_strict(&StrictCheck::ALL)), StrictCheck::ALL);
+}
+
+#[test]
+fn a_proxy_without_udp_rules_reads_one_without_destinations() {
+    let rule =
+        EgressRule { protocol: Some(EgressProtocol::Udp), hosts: Vec::new(), via: None, ..egress_rule() };
+    let sent = encode_egress_rule(&rule);
+    assert_eq!((sent.hosts.len(), sent.addresses.len()), (0, 0));
+    assert_eq!(decode_egress_rule(sent), Ok(rule));
 }
 
 #[test]

@@ -17,8 +17,12 @@ use sealane_core::diagnostics::outside::{
 use sealane_core::time::Millis;
 use wire::call_record::Kind;
 
-wire_enum!(OutsideProtocol, wire::OutsideProtocol, [Tls, Http, Tcp]);
-wire_enum!(NameCaveat, wire::NameCaveat, [OtherAddresses, EncryptedClientHello, LookupFailed]);
+wire_enum!(OutsideProtocol, wire::OutsideProtocol, [Tls, Http, Tcp, Udp]);
+wire_enum!(
+    NameCaveat,
+    wire::NameCaveat,
+    [OtherAddresses, EncryptedClientHello, LookupFailed, ServiceEndpoint]
+);
 wire_enum!(EgressVerdict, wire::EgressVerdict, [Refused, Audited, Allowed]);
 
 impl Wire for OutsideDestination {

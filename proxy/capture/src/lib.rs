@@ -7,7 +7,7 @@
 //!
 //! `rules` has the nftables rules, and `nfnetlink` encodes them, because the image has no other program. `syn_queue` and
 //! `original_source` add what only node mode has; a kernel that rejects them still captures. `rules::udp` redirects DNS and
-//! rejects UDP for EgressPolicies. `dns_redirect` gives the rules and the proxy the same port for each nameserver.
+//! rejects UDP for EgressPolicies, and `rules::udp_report` tells the proxy about it. `dns_redirect` gives the rules and the proxy the same port for each nameserver.
 //!
 //! Invariant: the rules are applied atomically. A second run replaces them.
 
@@ -29,14 +29,16 @@ use nfnetlink::NetlinkAck;
 use rules::{AllOutbound, CaptureRules, InboundRules};
 use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with, sockopt,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::net::resolv_conf::{RESOLV_CONF_PATH, ResolvConf};
+use sealane_core::net::udp::{UdpAllowlist, UdpDestination};
+use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 /// The size of the buffer for the kernel's netlink replies. Each reply is a header, followed by the rejected message in case
 /// of an error.
@@ -92,7 +94,8 @@ pub struct CaptureArgs {
     /// ports must be among them.
     #[arg(long = "exclude-inbound-port", value_name = "PORT", requires = "inbound_to_port")]
     pub excluded_inbound_ports: Vec<NonZeroU16>,
-    /// Also capture DNS queries over UDP to the nameservers of --resolv-conf. The sidecar needs --capture-dns too.
+    /// Also capture DNS queries over UDP to the nameservers of --resolv-conf, and tell the sidecar the destinations of other UDP. The
+    /// sidecar needs --capture-dns too.
     #[arg(long, conflicts_with = "ranges")]
     pub capture_dns: bool,
     /// The file with the pod's nameservers.
@@ -105,6 +108,15 @@ pub struct CaptureArgs {
     /// A range of the cluster's Services or pods, to which all UDP is allowed. Repeat the option for several ranges.
     #[arg(long = "cluster-range", value_name = "CIDR", requires = "reject_udp")]
     pub cluster_ranges: Vec<Cidr>,
+    /// Allow UDP to these addresses and ports, such as 192.0.2.0/24:123 or 192.0.2.0/24:8000-8999. Repeat the option for several.
+    #[arg(long = "allow-udp", value_name = "CIDR:PORTS", requires = "reject_udp")]
+    pub allowed_udp: Vec<UdpDestination>,
+    /// Also reject UDP to the other ports of private addresses.
+    #[arg(long, requires = "reject_udp")]
+    pub reject_private_udp: bool,
+    /// The address of the pod's node, to which all UDP is allowed.
+    #[arg(long, value_name = "IP", requires = "reject_udp")]
+    pub node_address: Option<IpAddr>,
     /// After writing the rules, wait until the sidecar with this --admin port is ready. Also add the rule that the sidecar's
     /// --wait-for-capture looks for.
     #[arg(long, value_name = "PORT", requires = "test_port")]
@@ -115,7 +127,7 @@ pub struct CaptureArgs {
 ///
 /// # Errors
 /// Fails if the kernel rejects the rules.
-pub fn write(args: &CaptureArgs) -> Result<()> {
+pub fn write(args: &CaptureArgs) -> Result<Option<UdpNotReported>> {
     let has_ipv6 = pod_has_ipv6();
     let api_server = args.api_server.as_deref().and_then(|host| host.parse().ok());
     let inbound = args.inbound_to_port.map(|port| InboundRules {
@@ -124,7 +136,7 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         excluded_ports: &args.excluded_inbound_ports,
         has_ipv6,
     });
-    let rules = CaptureRules {
+    let mut rules = CaptureRules {
         port: args.to_port.get(),
         user: args.except_user,
         ranges: &args.ranges,
@@ -139,18 +151,50 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         node: None,
         udp: udp_rules(args)?,
     };
-    let batch = nfnetlink::batch(&rules.messages());
-    apply_batch(&batch)
+    rules
+        .apply(&[])
         .with_context(|| format!("cannot redirect this pod's connections to its sidecar ({FALLBACK_HINT})"))
+}
+
+/// The warning that the rules were written without the reports of UDP, with the kernel's error for those.
+#[derive(Debug)]
+pub struct UdpNotReported(anyhow::Error);
+
+impl fmt::Display for UdpNotReported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the pod's UDP is not reported, which needs the kernel modules nft_limit, nft_dup_ipv4 and nft_dup_ipv6: {:#}",
+            self.0
+        )
+    }
+}
+
+impl CaptureRules<'_> {
+    /// Writes the rules and `more` in one transaction. The reports of UDP are left out if the kernel rejects them.
+    fn apply(&mut self, more: &[nfnetlink::NftMessage]) -> Result<Option<UdpNotReported>> {
+        let write = |rules: &Self| apply_batch(&nfnetlink::batch(&[&rules.messages(), more].concat()));
+        match write(self) {
+            Err(error) if std::mem::take(&mut self.udp.is_reported) => {
+                write(self).map(|()| Some(UdpNotReported(error)))
+            }
+            written => written.map(|()| None),
+        }
+    }
 }
 
 fn udp_rules(args: &CaptureArgs) -> Result<UdpRules> {
     let bytes = if args.capture_dns { fs::read(&args.resolv_conf) } else { Ok(Vec::new()) };
     let bytes =
         bytes.with_context(|| format!("--capture-dns: cannot read {}", args.resolv_conf.display()))?;
+    let allowlist =
+        UdpAllowlist { destinations: args.allowed_udp.clone(), rejects_private: args.reject_private_udp };
+    let cluster_ranges =
+        [args.cluster_ranges.clone(), Vec::from_iter(args.node_address.map(Cidr::from))].concat();
     Ok(UdpRules {
         dns: DnsRedirect::all(&ResolvConf::parse(&sealane_core::text::encoding::decode(&bytes))),
-        reject_outside: args.reject_udp.then(|| args.cluster_ranges.clone()),
+        reject_except: args.reject_udp.then(|| allowlist.with_exempt(&cluster_ranges)),
+        is_reported: args.capture_dns,
     })
 }
 
@@ -173,6 +217,9 @@ fn netfilter_socket() -> Result<OwnedFd> {
 /// Sends the batch, and reads the kernel's acknowledgement of each message.
 fn apply_batch(batch: &nfnetlink::NftBatch) -> Result<()> {
     let socket = netfilter_socket()?;
+    // The kernel refuses a batch that exceeds the send buffer. It doubles this size.
+    sockopt::set_socket_send_buffer_size(&socket, batch.bytes.len())
+        .context("cannot size the netlink socket's buffer")?;
     // A netlink socket without an address sends to the kernel.
     let sent = send(&socket, &batch.bytes, SendFlags::empty()).map_err(io::Error::from);
     let sent = sent.context("the kernel does not accept the rules")?;

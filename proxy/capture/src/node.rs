@@ -4,7 +4,7 @@ use crate::rules::notrack::NOTRACK_TABLE;
 use crate::rules::{
     AllOutbound, CaptureRules, InboundRules, NODE_TABLE, NodeRules, UdpRules, delete_tables, syn_queue,
 };
-use crate::{apply_batch, netfilter_socket, nfnetlink, pod_has_ipv6};
+use crate::{UdpNotReported, apply_batch, netfilter_socket, nfnetlink, pod_has_ipv6};
 use anyhow::{Context, Result};
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use sealane_core::net::cidr::Cidr;
@@ -52,8 +52,8 @@ impl WorkerRules {
     ///
     /// # Errors
     /// Fails if the kernel rejects the rules.
-    pub fn write(&self) -> Result<()> {
-        apply_batch(&nfnetlink::batch(&self.messages()))
+    pub fn write(&self) -> Result<Option<UdpNotReported>> {
+        self.with_rules(|rules| rules.apply(&[]))
     }
 
     /// Like [`WorkerRules::write`], with the rules of the SYN check in the same transaction, so that no SYN passes in between. If the
@@ -61,13 +61,13 @@ impl WorkerRules {
     ///
     /// # Errors
     /// Fails if the kernel rejects the capture rules.
-    pub fn write_with_syn_check(&self, queue: Option<u16>) -> Result<()> {
+    pub fn write_with_syn_check(&self, queue: Option<u16>) -> Result<Option<UdpNotReported>> {
         let Some(queue) = queue else { return self.write() };
-        let messages = [self.messages(), syn_queue::messages(queue, pod_has_ipv6())].concat();
-        apply_batch(&nfnetlink::batch(&messages)).or_else(|_| self.write())
+        self.with_rules(|rules| rules.apply(&syn_queue::messages(queue, pod_has_ipv6())))
+            .or_else(|_| self.write())
     }
 
-    fn messages(&self) -> Vec<nfnetlink::NftMessage> {
+    fn with_rules<T>(&self, action: impl FnOnce(&mut CaptureRules<'_>) -> T) -> T {
         let has_ipv6 = pod_has_ipv6();
         let own_ports = [SIDECAR_INBOUND_PORT, SIDECAR_ADMIN_PORT].into_iter().filter_map(NonZeroU16::new);
         let excluded_ports: Vec<_> = own_ports.chain(self.excluded_inbound_ports.iter().copied()).collect();
@@ -77,7 +77,7 @@ impl WorkerRules {
             excluded_ports: &excluded_ports,
             has_ipv6,
         };
-        let rules = CaptureRules {
+        let mut rules = CaptureRules {
             port: OUTBOUND_CAPTURE_PORT,
             user: self.worker_uid,
             ranges: &[],
@@ -96,7 +96,7 @@ impl WorkerRules {
                 probe_ports: &self.probe_ports,
             }),
         };
-        rules.messages()
+        action(&mut rules)
     }
 }
 

@@ -11,10 +11,12 @@ pub(super) mod notrack;
 pub(super) mod socket_expression;
 pub(super) mod syn_queue;
 mod udp;
+mod udp_report;
 
 use super::dns_redirect::DnsRedirect;
 use super::nfnetlink::{NetlinkAttributes, NftMessage};
 use sealane_core::net::cidr::Cidr;
+use sealane_core::net::udp::UdpDestination;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 
@@ -48,6 +50,8 @@ const VERDICT_REGISTER: u32 = 0;
 const DATA_REGISTER: u32 = 1;
 const CMP_EQUAL: u32 = 0;
 const CMP_NOT_EQUAL: u32 = 1;
+const CMP_AT_MOST: u32 = 3;
+const CMP_AT_LEAST: u32 = 5;
 const META_MARK: u32 = 3;
 const META_INPUT_INTERFACE: u32 = 4;
 const META_OUTPUT_INTERFACE: u32 = 5;
@@ -110,8 +114,10 @@ pub(super) struct CaptureRules<'a> {
 pub struct UdpRules {
     /// The nameservers whose queries are captured.
     pub dns: Vec<DnsRedirect>,
-    /// The ranges of the cluster, if UDP to other addresses is rejected.
-    pub reject_outside: Option<Vec<Cidr>>,
+    /// The allowed destinations, if UDP to others is rejected.
+    pub reject_except: Option<Vec<UdpDestination>>,
+    /// Whether the proxy gets a copy of the first datagram of each flow, so that it can report the destination.
+    pub is_reported: bool,
 }
 
 /// The additions for a pod that joins and leaves while it runs.
@@ -274,6 +280,12 @@ impl CaptureRules<'_> {
             let chain = chain(udp::UDP_CHAIN, "filter", (HOOK_OUTPUT, 0));
             messages.push(message("a filter chain", NEW_CHAIN, NLM_F_CREATE, chain));
             messages.extend(rules.into_iter().map(|e| rule(udp::UDP_CHAIN, e)));
+        }
+        if let Some(rules) = self.udp_report_rules(family) {
+            // This chain runs after the one that rejects.
+            let chain = chain(udp_report::REPORT_CHAIN, "filter", (HOOK_OUTPUT, 1));
+            messages.push(message("a filter chain", NEW_CHAIN, NLM_F_CREATE, chain));
+            messages.extend(rules.into_iter().map(|e| rule(udp_report::REPORT_CHAIN, e)));
         }
         messages
     }
@@ -489,20 +501,28 @@ fn decide(verdict: i32) -> NetlinkAttributes {
     expression("immediate", &NetlinkAttributes::default().number(1, VERDICT_REGISTER).nested(2, &data))
 }
 
+/// An nftables expression that loads a constant into a register.
+fn load(register: u32, bytes: &[u8]) -> NetlinkAttributes {
+    expression("immediate", &NetlinkAttributes::default().number(1, register).nested(2, &value(bytes)))
+}
+
+fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
 fn redirect(port: u16) -> Vec<NetlinkAttributes> {
-    let load = NetlinkAttributes::default().number(1, DATA_REGISTER).nested(2, &value(&port.to_be_bytes()));
     vec![
-        expression("immediate", &load),
+        load(DATA_REGISTER, &port.to_be_bytes()),
         expression("redir", &NetlinkAttributes::default().number(1, DATA_REGISTER)),
     ]
 }
 
 /// Matches destinations in a range.
 fn match_range(family: NftFamily, network: IpAddr, bits: u8) -> Vec<NetlinkAttributes> {
-    let octets = match network {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
+    let octets = octets(network);
     let netmask: Vec<u8> =
         (0..octets.len()).map(|at| prefix_mask(usize::from(bits).saturating_sub(at * 8))).collect();
     let network: Vec<u8> = octets.iter().zip(&netmask).map(|(octet, netmask)| octet & netmask).collect();
@@ -608,8 +628,10 @@ mod tests {
         ] {
             let nameserver: SocketAddr = nameserver.parse().unwrap();
             let dns = vec![DnsRedirect { nameserver, listener: (family.loopback().0, 15_001).into() }];
-            let (all_outbound, udp) =
-                (Some(AllOutbound { has_ipv6: true }), UdpRules { dns, reject_outside: Some(Vec::new()) });
+            let (all_outbound, udp) = (
+                Some(AllOutbound { has_ipv6: true }),
+                UdpRules { dns, reject_except: Some(Vec::new()), is_reported: false },
+            );
             let all = CaptureRules { all_outbound, udp, ..rules(&[], &[], &[]) };
             let exempt = |verdict| {
                 [match_range(family, network.parse().unwrap(), bits), vec![decide(verdict)]].concat()

@@ -17,6 +17,7 @@ use sealane_capture::UdpRules;
 use sealane_capture::node::{GenerationReader, WorkerRules};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::net::ports::WORKER_PORTS;
+use sealane_core::net::udp::UdpAllowlist;
 use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
 use sealane_proto::convert::field;
 use sealane_runtime::backoff::Backoff;
@@ -367,9 +368,13 @@ impl Enrolment {
             .dns
             .as_ref()
             .filter(|dns| active.all(|worker| worker.proxy_flags.ends_with(&dns.worker_flags)));
+        let destinations = egress.allowed_udp.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
+        let allowlist = UdpAllowlist { destinations, rejects_private: egress.reject_private_udp };
+        let cluster_ranges = ranges(&egress.cluster_ranges)?;
         Ok(UdpRules {
             dns: dns.map(|dns| dns.redirects.clone()).unwrap_or_default(),
-            reject_outside: egress.reject_udp.then(|| ranges(&egress.cluster_ranges)).transpose()?,
+            reject_except: egress.reject_udp.then(|| allowlist.with_exempt(&cluster_ranges)),
+            is_reported: true,
         })
     }
 
@@ -390,8 +395,15 @@ impl Enrolment {
             None => None,
         };
         let generation = self.ruleset.generation()?;
-        let written = self.sandbox.network.run(move || rules.write_with_syn_check(queue).map(|()| rules));
-        self.rules = Some(written.await.context("cannot write the capture rules")?);
+        let written = self
+            .sandbox
+            .network
+            .run(move || rules.write_with_syn_check(queue).map(|warning| (rules, warning)));
+        let (rules, warning) = written.await.context("cannot write the capture rules")?;
+        if let Some(warning) = warning {
+            tracing::warn!(%warning, "wrote the capture rules without the reports of UDP");
+        }
+        self.rules = Some(rules);
         self.generation = Some(generation.wrapping_add(1));
         Ok(())
     }

@@ -36,7 +36,7 @@ use sealane_core::model::foreign::ForeignRoots;
 use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;
 use sealane_route::access::AccessTable;
-use sealane_route::egress::EgressTable;
+use sealane_route::egress::{EgressTable, StrictCheck};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,13 +179,15 @@ impl SnapshotBuilder {
         (self.version, self.revision) = (change.version, change.revision);
         (self.mtls, self.gateway_drain) = (change.mtls, change.gateway_drain);
         self.keeps_last_mesh = change.keeps_last_mesh;
+        let mut dirty = DirtySet::default();
         if let Some(egress) = &change.egress {
+            dirty.endpoints =
+                [&self.egress, egress].iter().any(|table| table.is_strict(StrictCheck::ServiceEndpoints));
             self.egress = Arc::clone(egress);
         }
         if let Some(addresses) = &change.cluster_addresses {
             self.cluster_addresses = Arc::clone(addresses);
         }
-        let mut dirty = DirtySet::default();
         if change.full {
             self.delete_missing(&change, &mut dirty);
         }
@@ -351,12 +353,15 @@ impl SnapshotBuilder {
                 foreign.into_iter().chain(members).map(|p| (p.trust_domain.clone(), Arc::clone(p)));
             self.domains = Arc::new(by_domain.collect());
         }
-        let outbound: Vec<ServiceKey> =
-            if std::mem::take(&mut self.locality_changed) || dirty.peers || dirty.all_outbound {
-                self.outbound.keys().cloned().collect()
-            } else {
-                dirty.outbound.iter().cloned().collect()
-            };
+        let outbound: Vec<ServiceKey> = if std::mem::take(&mut self.locality_changed)
+            || dirty.peers
+            || dirty.all_outbound
+            || dirty.endpoints
+        {
+            self.outbound.keys().cloned().collect()
+        } else {
+            dirty.outbound.iter().cloned().collect()
+        };
         for service in outbound {
             self.rebuild_import(service);
         }
@@ -372,7 +377,7 @@ impl SnapshotBuilder {
         if dirty.peers || dirty.mesh {
             self.mesh = self.mesh_item.clone().map(|item| Arc::new(self.mesh_config(&item)));
         }
-        let local: Vec<(IpAddr, LocalItem)> = if dirty.peers {
+        let local: Vec<(IpAddr, LocalItem)> = if dirty.peers || dirty.endpoints {
             self.local_items.clone().into_iter().collect()
         } else {
             dirty.local.iter().filter_map(|at| Some((*at, self.local_items.get(at)?.clone()))).collect()
@@ -514,6 +519,8 @@ struct DirtySet {
     inbound: BTreeSet<ServiceKey>,
     local: BTreeSet<IpAddr>,
     all_outbound: bool,
+    /// The EgressPolicies may refuse other endpoints of local Services, which the routes of imports can name too.
+    endpoints: bool,
     authorizers: bool,
     mesh: bool,
     peers: bool,

@@ -315,6 +315,8 @@ pub(crate) struct DialConfig {
     pub(crate) address: GatewayAddress,
     /// The TLS settings; `None` for a plaintext upstream.
     pub(crate) mtls: Option<MtlsDial>,
+    /// Whether this is an endpoint of a local Service that is no pod, so that EgressPolicies apply.
+    pub(crate) is_outside_endpoint: bool,
     /// Cancelled when the upstream's cluster is removed from the configuration.
     pub(crate) cluster_removed: CancellationToken,
     /// The session pool of this upstream.
@@ -370,6 +372,9 @@ pub(crate) enum UndialableReason {
     /// The server name is too long for a ClientHello.
     #[error("its name is too long for a TLS server name")]
     NameTooLong,
+    /// The endpoint is no pod of the cluster, and no rule allows its address.
+    #[error("the pod's EgressPolicies do not allow its address")]
+    EgressDenied,
 }
 
 /// An exported service, or a port of a meshed pod, for which we accept connections.

@@ -56,6 +56,15 @@ impl ConnectionRegistry {
         }
     }
 
+    /// Counts a new connection or flow of datagrams to an outside host.
+    pub(crate) fn record_outside(&self, call: OutsideCall<'_>, has_data: bool) -> OutsideTarget {
+        self.metrics.count_outside(call.verdict);
+        let (target, counts) =
+            (OutsideTarget::from(call), OutsideCounts { connections: 1, ..OutsideCounts::default() });
+        self.calls().record_outside(&target, counts, has_data);
+        target
+    }
+
     /// Adds to the counts of a connection's outside host, if it has one.
     pub(super) fn count_outside(
         &self,
@@ -91,10 +100,7 @@ impl ConnectionGuard {
 
     /// Counts a new connection to an outside host. From now on, this connection's bytes and its failure count for that host.
     pub(crate) fn record_outside(&self, call: OutsideCall<'_>) {
-        self.metrics().count_outside(call.verdict);
-        let target = OutsideTarget::from(call);
-        let counts = OutsideCounts { connections: 1, ..OutsideCounts::default() };
-        self.connections.calls().record_outside(&target, counts, self.entry.has_data());
+        let target = self.connections.record_outside(call, self.entry.has_data());
         self.update(|info| info.outside = Some(Box::new(target)));
     }
 }

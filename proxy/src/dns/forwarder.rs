@@ -40,7 +40,7 @@ pub(crate) fn start(resolver: &Arc<Resolver>) -> impl Future<Output = ()> + use<
 }
 
 /// With `SO_REUSEADDR`, the newest socket gets all datagrams. So a new worker takes over from one that drains.
-pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = udp_socket(address)?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;

@@ -1,5 +1,6 @@
 //! Who makes an outbound call, and with which identity. A gateway calls for pods without a proxy, with delegated certificates.
 
+use super::egress::service_endpoint;
 use super::migration;
 use super::test_observer::TestCallObserver;
 use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice};
@@ -113,13 +114,22 @@ impl OutboundCall<'_> {
         migration: Option<Receiver<Box<MigrationRequest<ClientStream>>>>,
     ) -> RevocationReason {
         tokio::select! {
-            why = self.wait_revoked(dial, connection) => why,
+            why = self.wait_revoked(context, dial, connection) => why,
             why = migration::migrate_on_request(context, self, dial, migration) => why,
         }
     }
 
     /// Waits until the connection is revoked, and returns the reason.
-    async fn wait_revoked(&self, dial: &DialConfig, connection: &ConnectionGuard) -> RevocationReason {
+    async fn wait_revoked(
+        &self,
+        context: &ProxyContext,
+        dial: &DialConfig,
+        connection: &ConnectionGuard,
+    ) -> RevocationReason {
+        if let Some(endpoint) = service_endpoint::address_of(dial).filter(|_| self.test.is_none()) {
+            // Box the future, so that other connections do not need its memory.
+            return Box::pin(service_endpoint::wait_refused(context, connection, endpoint)).await;
+        }
         let Some(delegated) = &self.delegated else {
             return connection.wait_revoked(&dial.cluster_removed).await;
         };

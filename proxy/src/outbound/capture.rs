@@ -160,15 +160,13 @@ pub(super) async fn local_target(
             .as_ref()
             .is_some_and(|mesh| !snapshot.needs_lookup(to.ip()) && !mesh.needs_import_lookup(to.ip())) =>
         {
+            if snapshot.cluster_addresses.needs_no_rule(to, &snapshot.egress) {
+                return (CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh), None);
+            }
             false
         }
         None => {
-            let error = answer.err().unwrap_or(LookupError::NoAgent);
-            let reason = if snapshot.cluster_addresses.contains(to.ip()) {
-                UnroutedReason::LookupFailedInCluster(error)
-            } else {
-                UnroutedReason::LookupFailed(error)
-            };
+            let reason = failed_lookup(&snapshot, to, answer.err().unwrap_or(LookupError::NoAgent));
             return (unrouted(&snapshot, to, reason), None);
         }
     };
@@ -186,7 +184,15 @@ pub(super) async fn local_target(
     (target, None)
 }
 
-/// Looks up the target of the mapped port `to`. Unless it leads to a meshed pod, the call goes to `to` unchanged.
+fn failed_lookup(snapshot: &ConfigSnapshot, to: SocketAddr, error: LookupError) -> UnroutedReason {
+    if snapshot.cluster_addresses.needs_no_rule(to, &snapshot.egress) {
+        UnroutedReason::LookupFailedInCluster(error)
+    } else {
+        UnroutedReason::LookupFailed(error)
+    }
+}
+
+/// Looks up the target of the mapped port `to`. Unless it leads to a meshed pod, or to endpoints that EgressPolicies check, the call goes to `to` unchanged.
 async fn mapped_target(
     context: &ProxyContext,
     to: SocketAddr,
@@ -195,11 +201,20 @@ async fn mapped_target(
     let subscription = match look_up(&context.current, target.ip()).await {
         Ok(subscription) => subscription,
         Err(error) => {
-            return (CaptureTarget::Unrouted(to, UnroutedReason::LookupFailedInCluster(error)), None);
+            let snapshot = context.current.load();
+            let reason = match snapshot.cluster_addresses.has_refused_endpoint(target.ip(), &snapshot.egress)
+            {
+                true => UnroutedReason::LookupFailed(error),
+                false => UnroutedReason::LookupFailedInCluster(error),
+            };
+            return (CaptureTarget::Unrouted(to, reason), None);
         }
     };
-    let is_routed = match context.current.load().local.get(&target.ip()).map(Arc::as_ref) {
-        Some(LocalDestination::Service(service)) => service.is_meshed,
+    let snapshot = context.current.load();
+    let is_routed = match snapshot.local.get(&target.ip()).map(Arc::as_ref) {
+        Some(LocalDestination::Service(service)) => {
+            service.is_meshed || service.has_outside_endpoints && snapshot.egress.policies().next().is_some()
+        }
         Some(LocalDestination::Pod(pod)) => !pod.direct_ports.contains(&target.port()),
         Some(LocalDestination::Invalid) => true,
         _ => false,

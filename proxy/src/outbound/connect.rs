@@ -6,6 +6,7 @@
 mod gateway_routes;
 
 use super::call::OutboundCall;
+use super::egress::service_endpoint;
 use super::failure::describe_dial_error;
 use super::probe;
 use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
@@ -135,6 +136,9 @@ impl<'a> ConnectAttempts<'a> {
             }
         };
         record_upstream(connection, choice, self.call.identity(context), &opened.reached);
+        if let Some(endpoint) = service_endpoint::address_of(dial).filter(|_| self.call.test.is_none()) {
+            service_endpoint::record(context, connection, endpoint);
+        }
         if let UpstreamRoute::ClusterIp(address) = choice.via {
             let reason = "the agent is unreachable, and no cached endpoint responds";
             context.metrics.unresolved_calls.record(address, reason, false);

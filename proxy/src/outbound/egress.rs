@@ -4,11 +4,13 @@
 //! other connections open at once, and their name is read from the bytes that pass.
 
 mod claim;
+pub(crate) mod datagrams;
 pub(crate) mod decision;
 pub(crate) mod dial;
 mod fallback;
 mod http;
 mod report;
+pub(crate) mod service_endpoint;
 mod sniff;
 #[cfg(test)]
 mod tests;

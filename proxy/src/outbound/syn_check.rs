@@ -5,6 +5,7 @@
 use super::capture::{CaptureTarget, capture_target, local_target};
 use super::connect::NO_ENDPOINTS_MESSAGE;
 use super::egress::decision::EgressCall;
+use super::egress::service_endpoint::first_if_all_refused;
 use super::passthrough::UnroutedReason;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::{ConfigSnapshot, OutboundPort};
@@ -74,7 +75,9 @@ async fn check(context: &ProxyContext, query: SynQuery) -> SynVerdict {
 
 fn check_endpoints(context: &ProxyContext, query: SynQuery, destination: &OutboundDestination) -> SynVerdict {
     let snapshot = context.current.load();
-    let Some(to) = snapshot.resolve(destination).filter(|to| !can_serve(&snapshot, &to.port)) else {
+    // A call that EgressPolicies refuse must be reported, and a request must get its 403.
+    let is_dead = |port: &OutboundPort| !can_serve(&snapshot, port) && first_if_all_refused(port).is_none();
+    let Some(to) = snapshot.resolve(destination).filter(|to| is_dead(&to.port)) else {
         return SynVerdict::Accept;
     };
     let unusable = to.port.choices.iter().find_map(|choice| choice.dial.as_ref().err());

@@ -12,7 +12,9 @@ use sealane_core::diagnostics::outside::{
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
-use sealane_route::egress::{ClaimLookup, ClaimSource, EgressDestination, HostName, ObservedHost};
+use sealane_route::egress::{
+    AddressVerdict, ClaimLookup, ClaimSource, EgressDestination, HostName, ObservedHost,
+};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +46,28 @@ pub(crate) struct OutsideCall<'a> {
     pub(crate) via: Option<&'a ServiceKey>,
 }
 
+impl OutsideCall<'_> {
+    /// The report of an endpoint or a datagram, which have no name.
+    pub(crate) fn unnamed(to: SocketAddr, source: ClaimSource, verdict: AddressVerdict<'_>) -> Self {
+        let (verdict, denied_by) = match verdict {
+            AddressVerdict::Allowed => (EgressVerdict::Allowed, String::new()),
+            AddressVerdict::Audited(denial) => (EgressVerdict::Audited, denial.to_string()),
+            AddressVerdict::Refused(denial) => (EgressVerdict::Refused, denial.to_string()),
+        };
+        OutsideCall {
+            to,
+            claimed_name: None,
+            dns_names: &[],
+            source,
+            is_opaque: false,
+            lookup: ClaimLookup::Skipped,
+            verdict,
+            denied_by,
+            via: None,
+        }
+    }
+}
+
 /// What an open connection keeps of its [`OutsideCall`].
 #[derive(Debug, Clone)]
 pub(crate) struct OutsideTarget {
@@ -64,6 +88,7 @@ impl From<OutsideCall<'_>> for OutsideTarget {
             protocol: match call.source {
                 ClaimSource::Tls | ClaimSource::TlsWithEch if !is_tcp => OutsideProtocol::Tls,
                 ClaimSource::Http if !is_tcp => OutsideProtocol::Http,
+                ClaimSource::Datagram => OutsideProtocol::Udp,
                 _ => OutsideProtocol::Tcp,
             },
         };
@@ -153,7 +178,8 @@ impl CallBuffer {
     }
 
     /// Records an outside call, and adds to its counts. A connection without a claimed name is observed only once it has carried
-    /// data: until then it may be TLS or HTTP, and a suggestion would allow its whole address.
+    /// data: until then it may be TLS or HTTP, and a suggestion would allow its whole address. UDP is only counted, so that a 0.4 agent
+    /// can read the saved calls.
     pub(crate) fn record_outside(
         &mut self,
         target: &OutsideTarget,
@@ -164,7 +190,9 @@ impl CallBuffer {
         let sum = self.traffic.edges.get_mut(edge);
         if edge.verdict == EgressVerdict::Refused {
             counts = OutsideCounts { connections: counts.connections, ..OutsideCounts::default() };
-        } else if has_data || edge.destination.protocol != OutsideProtocol::Tcp {
+        } else if has_data
+            || matches!(edge.destination.protocol, OutsideProtocol::Tls | OutsideProtocol::Http)
+        {
             self.outside.push(CallKey { call: observed.clone(), pod_address: None }, Some(*address));
         }
         // Half of the room is reserved for the destinations that violate a policy.

@@ -185,6 +185,11 @@ sections:
         objects: Pod
         values: "`true`"
         description: The capture rules reject UDP to the outside, because an enforced EgressPolicy selected the pod when it was created.
+      - name: injected-udp-rules
+        kind: annotation
+        objects: Pod
+        values: a fingerprint
+        description: The UDP rules and the `strict` check of the EgressPolicies that selected the pod when it was created.
       - name: injected-uid
         kind: annotation
         objects: Pod

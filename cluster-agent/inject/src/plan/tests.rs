@@ -51,14 +51,22 @@ fn admitted(review: &PodReview, verdict: &InjectionVerdict) -> Value {
 
 #[test]
 fn only_a_meshed_pod_with_an_egress_policy_gets_udp_rules() {
-    use sealane_core::labels::{INJECT_LABEL, INJECTED_UDP_REJECT};
-    let audit = Some(EgressCapturePlan { reject_udp_outside: None });
-    let enforce = Some(EgressCapturePlan { reject_udp_outside: Some(vec!["10.1.0.0/16".parse().unwrap()]) });
+    use sealane_core::labels::{INJECT_LABEL, INJECTED_UDP_REJECT, INJECTED_UDP_RULES};
+    use sealane_core::net::udp::UdpAllowlist;
+    let audit = Some(EgressCapturePlan { udp_reject: None });
+    let plan = |allowlist| {
+        let cluster_ranges = vec!["10.1.0.0/16".parse().unwrap()];
+        Some(EgressCapturePlan { udp_reject: Some(crate::UdpRejectPlan { cluster_ranges, allowlist }) })
+    };
+    let enforce = plan(UdpAllowlist::default());
+    let strict =
+        plan(UdpAllowlist { destinations: vec!["192.0.2.1/32:123".parse().unwrap()], rejects_private: true });
     for (labels, egress, expected) in [
-        (json!({MESH_LABEL: "sidecar"}), None, [0, 0, 0, 0]),
-        (json!({MESH_LABEL: "sidecar"}), audit, [2, 0, 0, 0]),
-        (json!({MESH_LABEL: "sidecar"}), enforce.clone(), [2, 1, 1, 1]),
-        (json!({INJECT_LABEL: "enabled"}), enforce, [0, 0, 0, 0]),
+        (json!({MESH_LABEL: "sidecar"}), None, [0; 8]),
+        (json!({MESH_LABEL: "sidecar"}), audit, [2, 0, 0, 0, 0, 0, 0, 0]),
+        (json!({MESH_LABEL: "sidecar"}), enforce.clone(), [2, 1, 1, 1, 0, 0, 0, 0]),
+        (json!({MESH_LABEL: "sidecar"}), strict, [2, 1, 1, 1, 1, 1, 2, 1]),
+        (json!({INJECT_LABEL: "enabled"}), enforce, [0; 8]),
     ] {
         let pod = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "app"}]}});
         let review = PodReview { egress, ..review(pod) };
@@ -66,11 +74,20 @@ fn only_a_meshed_pod_with_an_egress_policy_gets_udp_rules() {
         let pod = patch::apply(&review.pod, &review.outcome(&options, &InjectionVerdict::Requested).changes)
             .unwrap();
         let counts = |pod: &Value| {
-            ["--capture-dns", "--reject-udp", "--cluster-range=10.1.0.0/16", INJECTED_UDP_REJECT]
-                .map(|text| pod.to_string().matches(text).count())
+            [
+                "--capture-dns",
+                "--reject-udp",
+                "--cluster-range=10.1.0.0/16",
+                INJECTED_UDP_REJECT,
+                "--allow-udp=192.0.2.1/32:123",
+                "--reject-private-udp",
+                "NODE_ADDRESS",
+                INJECTED_UDP_RULES,
+            ]
+            .map(|text| pod.to_string().matches(text).count())
         };
         assert_eq!(counts(&pod), expected);
-        assert_eq!(counts(&patch::apply(&pod, &strip::sidecar(&pod)).unwrap()), [0; 4]);
+        assert_eq!(counts(&patch::apply(&pod, &strip::sidecar(&pod)).unwrap()), [0; 8]);
     }
 }
 

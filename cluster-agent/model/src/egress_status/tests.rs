@@ -1,6 +1,7 @@
 use super::*;
 use crate::index::{INBOUND_PORT, IndexChange, IndexedObject};
-use sealane_core::labels::{INJECTED_MESH, INJECTED_UDP_REJECT};
+use sealane_core::labels::{INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UDP_RULES};
+use sealane_core::net::udp::UdpAllowlist;
 use serde_json::{Value, json};
 
 /// The reason of `Enforced` of a policy for a whole namespace, which has this pod and a policy for other pods.
@@ -45,9 +46,27 @@ fn ways_around_the_proxy_in_a_pods_spec_are_reported() {
 
 #[test]
 fn a_proxy_without_port_ranges_is_outdated_only_for_a_policy_that_has_one() {
-    let proxies = ProxyEgressGaps { without_port_ranges: ["shop/a".to_owned()].into(), ..Default::default() };
+    let proxies = ProxyEgressGaps { without_egress_v2: ["shop/a".to_owned()].into(), ..Default::default() };
     for (port, expected) in [(json!(443), "Enforced"), (json!("8000-8999"), "OutdatedProxies")] {
         let rules = json!([{"hosts": ["a.example"], "ports": [port]}]);
         assert_eq!(enforced(json!({}), &rules, &proxies), expected);
+    }
+}
+
+#[test]
+fn a_sidecar_that_started_with_other_udp_rules_is_reported() {
+    let started_with = |destination: &str| {
+        let allowlist =
+            UdpAllowlist { destinations: vec![destination.parse().unwrap()], rejects_private: false };
+        json!({"metadata": {"annotations": {INJECTED_UDP_RULES: udp_fingerprint(&allowlist).unwrap().to_string()}}})
+    };
+    let ntp = json!([{"addresses": ["192.0.2.1/32"], "ports": [123], "protocol": "UDP"}]);
+    for (pod, rules, expected) in [
+        (started_with("192.0.2.1/32:123"), &ntp, "Enforced"),
+        (started_with("192.0.2.0/24:123"), &ntp, "UdpNotRejected"),
+        (started_with("192.0.2.1/32:123"), &json!([]), "UdpNotRejected"),
+        (json!({}), &ntp, "UdpNotRejected"),
+    ] {
+        assert_eq!(enforced(pod.clone(), rules, &ProxyEgressGaps::default()), expected, "{pod} {rules}");
     }
 }

@@ -2,9 +2,11 @@
 
 use super::{FieldError, FieldErrors, OPEN_PORTS, PodNodeState};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::labels::{INJECTED_MESH, INJECTED_UDP_REJECT, MESH_LABEL, MeshMode, UnknownMeshMode};
+use sealane_core::labels::{
+    INJECTED_MESH, INJECTED_UDP_REJECT, INJECTED_UDP_RULES, MESH_LABEL, MeshMode, UnknownMeshMode,
+};
 use std::collections::BTreeSet;
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU64};
 use std::sync::Arc;
 
 /// The maximum number of excluded inbound ports that are stored for one pod.
@@ -19,6 +21,8 @@ pub struct PodMeshSettings {
     pub injected: bool,
     /// Whether the injected capture rules reject UDP to the outside.
     pub rejects_udp: bool,
+    /// The fingerprint of the UDP allowlist in those rules; `None` for the default.
+    pub udp_fingerprint: Option<NonZeroU64>,
     /// The ports that callers dial directly, sorted. Empty for a pod without a sidecar.
     pub excluded_inbound_ports: Box<[u16]>,
     /// What node mode needs to know.
@@ -31,6 +35,7 @@ impl Default for PodMeshSettings {
             requested: Ok(None),
             injected: false,
             rejects_udp: false,
+            udp_fingerprint: None,
             excluded_inbound_ports: Box::default(),
             node: Arc::default(),
         }
@@ -52,6 +57,7 @@ impl PodMeshSettings {
             requested,
             injected: annotation(INJECTED_MESH) == Some("sidecar"),
             rejects_udp: annotation(INJECTED_UDP_REJECT) == Some("true"),
+            udp_fingerprint: annotation(INJECTED_UDP_RULES).and_then(|text| text.parse().ok()),
             excluded_inbound_ports: excluded_ports(excluded, field_errors),
             node: Arc::new(node),
         }

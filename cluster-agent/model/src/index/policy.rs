@@ -18,7 +18,7 @@ mod target;
 mod token;
 
 pub(super) use authorizer_cycles::AuthorizerPolicies;
-pub use egress::IndexedEgressPolicy;
+pub use egress::{IndexedEgressPolicy, udp_fingerprint};
 pub use header::header_errors;
 pub use invalid::resembles_deny_key;
 pub use key_source::KeySource;

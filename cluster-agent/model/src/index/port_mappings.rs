@@ -201,6 +201,48 @@ impl ClusterIndex {
         cidr::merge(all.take(MAX_LOOKUP_RANGES))
     }
 
+    /// Whether a node has this address.
+    #[must_use]
+    pub fn is_node_address(&self, address: IpAddr) -> bool {
+        self.port_mappings.nodes_at.contains_key(&address)
+    }
+
+    /// The addresses of all nodes, in ascending order.
+    pub fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.port_mappings.nodes_at.keys().copied()
+    }
+
+    /// The mapped ports of pods and of the Services that `is_listed`, grouped by the addresses that have them.
+    pub(super) fn mapped_ports(
+        &self,
+        is_listed: impl Fn(&ServiceKey) -> bool,
+    ) -> BTreeMap<Vec<IpAddr>, BTreeSet<u16>> {
+        let PortMappingIndex { services_at, by_node_port, pods_on, .. } = &self.port_mappings;
+        let mut by_port = BTreeMap::<u16, BTreeSet<IpAddr>>::new();
+        for (address, keys) in services_at {
+            let services = keys.iter().filter(|key| is_listed(key)).filter_map(|key| self.services.get(key));
+            for port in services.flat_map(|it| &it.facts.ports).filter(|port| port.protocol == Protocol::Tcp)
+            {
+                by_port.entry(port.port).or_default().insert(*address);
+            }
+        }
+        for (node, keys) in pods_on {
+            let Some(node) = self.nodes.get(node.as_str()) else { continue };
+            for host in keys.iter().filter_map(|key| self.pods.get(key)).flat_map(|pod| &pod.host_ports) {
+                let addresses = node.all_addresses.iter().filter(|address| host.listens_at(**address));
+                by_port.entry(host.port).or_default().extend(addresses);
+            }
+        }
+        let node_ports =
+            by_node_port.iter().filter(|(_, keys)| keys.iter().all(&is_listed)).map(|(port, _)| *port);
+        let mut groups = BTreeMap::from([(self.node_addresses().collect(), BTreeSet::from_iter(node_ports))]);
+        for (port, addresses) in by_port {
+            groups.entry(Vec::from_iter(addresses)).or_default().insert(port);
+        }
+        groups.retain(|addresses, ports| !addresses.is_empty() && !ports.is_empty());
+        groups
+    }
+
     /// The target of each mapped TCP port of an address. A Service's own address takes precedence over a node port, a node port
     /// over a host port, and the host port of a newer pod over that of an older one.
     pub(crate) fn port_mappings(&self, address: IpAddr) -> BTreeMap<u16, SocketAddr> {

@@ -2,7 +2,9 @@
 
 use super::pod_config::{meshed_peer, service_ports};
 use crate::catalog::LocalCluster;
-use crate::index::{ClusterIndex, HintScope, PodInfo, ServiceInfo, SliceEndpoint, TopologyHints};
+use crate::index::{
+    ClusterIndex, HintScope, PodInfo, ServiceInfo, SliceEndpoint, TopologyHints, is_api_server,
+};
 use crate::routing::RouteTables;
 use sealane_core::model::service::{InternalTrafficPolicy, IpFamily, Port, Protocol, SessionAffinity};
 use sealane_core::name::{Namespace, PodKey, ServiceKey, TopologyName};
@@ -68,7 +70,7 @@ pub fn local_destination(
     address: IpAddr,
 ) -> wire::LocalDestination {
     let kind = match index.service_at(address) {
-        Some((key, _)) if key.namespace.as_str() == "default" && key.name.as_str() == "kubernetes" => None,
+        Some((key, _)) if is_api_server(key) => None,
         Some((key, service)) => Some(Kind::Service(
             ServiceLookup { index, own, caller, key, service, is_ipv4: address.is_ipv4() }
                 .to_wire(MAX_ENDPOINTS),
@@ -155,6 +157,12 @@ pub fn authorizer_services(
             };
             found.ports.iter_mut().for_each(|port| port.endpoints.retain(is_own_pod));
         }
+        // EgressPolicies restrict the application, and not its proxy.
+        found
+            .ports
+            .iter_mut()
+            .flat_map(|port| &mut port.endpoints)
+            .for_each(|endpoint| endpoint.outside = false);
         Some(found)
     };
     named.iter().filter_map(lookup).collect()
@@ -336,8 +344,15 @@ impl ServiceLookup<'_> {
         });
         let pod_hash = digest.and_then(|digest| digest.first_chunk().copied().map(u64::from_be_bytes));
         let hints = &endpoint.hints;
-        let endpoint =
-            wire::LocalEndpoint { address, app_port: app_port.into(), meshed, fallback: false, pod_hash };
+        let outside = meshed.is_none() && index.is_outside_endpoint(self.key, endpoint);
+        let endpoint = wire::LocalEndpoint {
+            address,
+            app_port: app_port.into(),
+            meshed,
+            fallback: false,
+            pod_hash,
+            outside,
+        };
         Some(Candidate { endpoint, ready, hints, rank })
     }
 }

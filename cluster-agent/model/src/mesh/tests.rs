@@ -1,4 +1,5 @@
 mod kube_proxy;
+mod outside_endpoints;
 
 use super::*;
 use crate::catalog::{LocalCatalog, LocalCluster};

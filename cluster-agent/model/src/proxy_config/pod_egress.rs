@@ -4,7 +4,7 @@ use crate::index::policy::PodLabels;
 use crate::index::{ClusterIndex, IndexedEgressPolicy, KindKnowledge, PolicyKey};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_proto::agent::v1 as wire;
-use sealane_proto_policy::{encode_egress_rule, encode_mode};
+use sealane_proto_policy::{encode_egress_rule, encode_mode, encode_strict};
 use std::sync::Arc;
 
 /// The EgressPolicies that select a pod. It shares them with the index, so cloning and comparing do not visit their hosts.
@@ -45,6 +45,7 @@ impl PodEgress {
             name: it.key.to_string(),
             mode: encode_mode(it.policy.mode).into(),
             ceiling: it.is_ceiling,
+            strict: encode_strict(&it.policy.strict),
             rules: it.policy.rules.iter().map(encode_egress_rule).collect(),
         });
         wire::OwnEgress { policies: policies.collect() }

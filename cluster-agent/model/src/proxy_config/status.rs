@@ -4,9 +4,7 @@ use super::authz::DeniedCalls;
 use crate::index::IndexedPolicy;
 use sealane_core::name::PodKey;
 use sealane_proto::federation::v1::Hello;
-use sealane_proto::hello::{
-    FEATURE_EGRESS, FEATURE_EGRESS_PORT_RANGES, FEATURE_TRAFFIC_POLICY_V2, has_feature,
-};
+use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_EGRESS_V2, FEATURE_TRAFFIC_POLICY_V2, has_feature};
 use sealane_proto::required_features;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -64,7 +62,7 @@ impl ProxyStatus {
         let all = required_features::WITH_CAPTURE.into_iter().chain([
             FEATURE_TRAFFIC_POLICY_V2,
             FEATURE_EGRESS,
-            FEATURE_EGRESS_PORT_RANGES,
+            FEATURE_EGRESS_V2,
         ]);
         all.filter(|feature| !has_feature(hello, feature)).collect()
     }
@@ -75,10 +73,10 @@ impl ProxyStatus {
         self.missing_features.contains(&feature)
     }
 
-    /// Whether the proxy enforces EgressPolicies, but not their port ranges.
+    /// Whether the proxy enforces EgressPolicies, but not their port ranges, UDP rules and `strict`.
     #[must_use]
-    pub fn lacks_only_port_ranges(&self) -> bool {
-        self.lacks(FEATURE_EGRESS_PORT_RANGES) && !self.lacks(FEATURE_EGRESS)
+    pub fn lacks_only_egress_v2(&self) -> bool {
+        self.lacks(FEATURE_EGRESS_V2) && !self.lacks(FEATURE_EGRESS)
     }
 
     /// The oldest kind of access rule that the proxy does not support.

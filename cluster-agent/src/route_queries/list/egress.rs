@@ -7,7 +7,7 @@ use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_api::config_objects::{ConfigFilter, ConfigObject};
 use sealane_core::name::ClusterName;
 use sealane_route::access::PolicyMode;
-use sealane_route::egress::EgressRule;
+use sealane_route::egress::{EgressProtocol, EgressRule};
 
 /// `None` if the filter excludes the policy. A service selects the policies of its pods, and those that name it as an exit.
 pub(super) fn listed_policy(
@@ -42,6 +42,8 @@ fn describe(index: &ClusterIndex, key: &PolicyKey, policy: &IndexedEgressPolicy)
         false => format!("applies to the pods with {}{scope}", policy.selector),
     }];
     lines.extend((policy.mode == PolicyMode::Audit).then(|| "audit mode: it refuses nothing".to_owned()));
+    let strict = Vec::from_iter(policy.strict.iter().map(|check| check.as_str())).join(", ");
+    lines.extend((!strict.is_empty()).then(|| format!("strict: {strict}")));
     lines.extend(policy.rules.is_empty().then(|| "allows no outside destination".to_owned()));
     lines.extend(policy.rules.iter().map(describe_rule));
     lines
@@ -57,7 +59,11 @@ fn describe_rule(rule: &EgressRule) -> String {
         ([port], []) => format!("port {port}"),
         _ => format!("ports {listed}"),
     };
-    let protocol = if rule.is_tcp { " (TCP)" } else { "" };
+    let protocol = match rule.protocol {
+        Some(EgressProtocol::Tcp) => " (TCP)",
+        Some(EgressProtocol::Udp) => " (UDP)",
+        None => "",
+    };
     let exit = rule
         .via
         .as_ref()

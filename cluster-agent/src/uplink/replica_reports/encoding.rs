@@ -5,7 +5,7 @@
 
 use sealane_agent_model::proxy_config::{DenialDetail, DeniedCalls, ProxyStatus, RuleVersion};
 use sealane_core::time::Millis;
-use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_EGRESS_PORT_RANGES, FEATURE_TRAFFIC_POLICY_V2};
+use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_EGRESS_V2, FEATURE_TRAFFIC_POLICY_V2};
 use sealane_proto::required_features;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,9 +43,9 @@ struct ReplicaReport {
     /// The proxies that are too old for EgressPolicies, in the same form.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     without_egress: Vec<Option<String>>,
-    /// The proxies that enforce EgressPolicies, but not their port ranges, in the same form.
+    /// The proxies that enforce EgressPolicies, but not their newer fields, in the same form.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    without_port_ranges: Vec<Option<String>>,
+    without_egress_v2: Vec<Option<String>>,
 }
 
 /// A caller as a proxy reports it. Denied callers sort first, so that they survive truncation.
@@ -71,7 +71,7 @@ fn rounded(ms: u64) -> u64 {
 /// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
     let (mut calls, mut uncaptured, mut bypassed) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let [mut outdated, mut without_v2, mut without_end_user, mut without_egress, mut without_port_ranges] =
+    let [mut outdated, mut without_v2, mut without_end_user, mut without_egress, mut without_egress_v2] =
         [const { BTreeSet::new() }; 5];
     for proxy in proxies {
         let can_be_listed = proxy.pod.is_some() || proxy.role == "gateway";
@@ -83,8 +83,8 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
         if can_be_listed && proxy.lacks(FEATURE_EGRESS) {
             without_egress.insert(proxy.pod.clone());
         }
-        if can_be_listed && proxy.lacks_only_port_ranges() {
-            without_port_ranges.insert(proxy.pod.clone());
+        if can_be_listed && proxy.lacks_only_egress_v2() {
+            without_egress_v2.insert(proxy.pod.clone());
         }
         if can_be_listed && proxy.unsupported_rules() == Some(RuleVersion::EndUser) {
             without_end_user.insert(proxy.pod.clone());
@@ -97,7 +97,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
             bypassed.extend(proxy.pod.clone());
         }
     }
-    let too_old = [outdated, without_v2, without_end_user, without_egress, without_port_ranges];
+    let too_old = [outdated, without_v2, without_end_user, without_egress, without_egress_v2];
     if calls.is_empty()
         && uncaptured.is_empty()
         && bypassed.is_empty()
@@ -116,7 +116,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     let calls = calls.into_iter().take_while(fits).collect();
     let [uncaptured, bypassed] =
         [uncaptured, bypassed].map(|pods| pods.into_iter().take(MAX_UNCAPTURED_PODS).collect());
-    let [outdated, without_traffic_policy_v2, without_end_user_rules, without_egress, without_port_ranges] =
+    let [outdated, without_traffic_policy_v2, without_end_user_rules, without_egress, without_egress_v2] =
         too_old.map(truncate_outdated);
     let report = ReplicaReport {
         at_ms: rounded(now.0),
@@ -127,7 +127,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
         without_traffic_policy_v2,
         without_end_user_rules,
         without_egress,
-        without_port_ranges,
+        without_egress_v2,
     };
     // Serialization cannot fail, because the report holds only strings and numbers.
     serde_json::to_string(&report).unwrap_or_default()
@@ -167,7 +167,7 @@ pub(super) fn read(
                     (report.without_traffic_policy_v2, &[FEATURE_TRAFFIC_POLICY_V2][..]),
                     (report.without_end_user_rules, &required_features::WITH_CAPTURE[..]),
                     (report.without_egress, &[FEATURE_EGRESS][..]),
-                    (report.without_port_ranges, &[FEATURE_EGRESS_PORT_RANGES][..]),
+                    (report.without_egress_v2, &[FEATURE_EGRESS_V2][..]),
                 ] {
                     let lacking = |pod: Option<String>| ProxyStatus {
                         missing_features: features.to_vec(),
@@ -288,7 +288,7 @@ pub(super) mod tests {
             without_v2,
             without_deny,
             ProxyStatus { missing_features: vec![FEATURE_EGRESS], ..sidecar(vec![]) },
-            ProxyStatus { missing_features: vec![FEATURE_EGRESS_PORT_RANGES], ..sidecar(vec![]) },
+            ProxyStatus { missing_features: vec![FEATURE_EGRESS_V2], ..sidecar(vec![]) },
         ];
         let text = write(all.iter(), NOW);
         assert_eq!(read_reports(text.clone(), "agent-0", NOW), all);

@@ -55,7 +55,7 @@ pub enum ObservedCall {
     Outside(OutsideDestination, Option<NameCaveat>),
 }
 
-/// Why the name that a client sent is not known to have the address that it dialled.
+/// Why the host of an outside call is not known to be what the client has dialled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NameCaveat {
     /// The name resolved to other addresses. Either the host rotates them, or the client did not get the address from this name.
@@ -64,6 +64,8 @@ pub enum NameCaveat {
     EncryptedClientHello,
     /// The nameservers failed.
     LookupFailed,
+    /// The client has dialled a Service, and the host is an endpoint of it.
+    ServiceEndpoint,
 }
 
 /// A call, and when it was seen.

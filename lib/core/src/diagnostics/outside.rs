@@ -37,6 +37,8 @@ pub enum OutsideProtocol {
     Http,
     /// The client sent no name. If the host has one, it comes from DNS.
     Tcp,
+    /// The host is an address, and a connection is a flow of datagrams.
+    Udp,
 }
 
 /// A port of an outside host.
@@ -53,9 +55,10 @@ pub struct OutsideDestination {
 impl fmt::Display for OutsideDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.host {
-            OutsideHost::Address(IpAddr::V6(address)) => write!(f, "[{address}]:{}", self.port),
-            host => write!(f, "{host}:{}", self.port),
+            OutsideHost::Address(IpAddr::V6(address)) => write!(f, "[{address}]:{}", self.port)?,
+            host => write!(f, "{host}:{}", self.port)?,
         }
+        if self.protocol == OutsideProtocol::Udp { f.write_str("/UDP") } else { Ok(()) }
     }
 }
 

@@ -119,6 +119,13 @@ pub fn first_overlap(mut one: &[Cidr], mut other: &[Cidr]) -> Option<Cidr> {
     None
 }
 
+impl From<IpAddr> for Cidr {
+    /// The range that has only this address.
+    fn from(network: IpAddr) -> Self {
+        Cidr { network, bits: if network.is_ipv4() { 32 } else { 128 } }
+    }
+}
+
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.network, self.bits)

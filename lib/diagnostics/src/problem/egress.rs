@@ -71,7 +71,7 @@ impl DeniedConnections<'_> {
             let affects = format!("{} in the last minute", pluralize(self.count, "connection"));
             (Code::EgressRefused, ProblemSeverity::Warning, "refuses", affects)
         } else {
-            let affects = "nothing while the policy is in Audit mode".to_owned();
+            let affects = "nothing until the policy enforces this".to_owned();
             (Code::EgressAudited, ProblemSeverity::Notice, "would refuse", affects)
         };
         Problem {

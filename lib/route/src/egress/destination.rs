@@ -1,7 +1,7 @@
 //! What is known about the destination of a connection or a request.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A DNS name in lower case, without a final dot. It is never an IP address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,6 +68,12 @@ pub enum HostBinding<'a> {
 }
 
 impl<'a> EgressDestination<'a> {
+    /// An address that has no name.
+    #[must_use]
+    pub fn unnamed(to: SocketAddr) -> Self {
+        EgressDestination { address: Some(to.ip()), port: to.port(), claimed_name: None, dns_names: &[] }
+    }
+
     /// Ties a name to the address.
     #[must_use]
     pub fn binding(&self) -> HostBinding<'a> {

@@ -19,6 +19,10 @@ pub enum ClaimSource {
     Http,
     /// In a protocol that fails if the proxy waits for the name or parses HTTP: the server speaks first, or its response is not HTTP.
     Opaque,
+    /// Nowhere: the client has dialled a Service, and the proxy has picked this endpoint.
+    ServiceEndpoint,
+    /// Nowhere: the client has sent a datagram.
+    Datagram,
 }
 
 /// The result of the proxy's own lookup of a claimed name.
@@ -72,6 +76,9 @@ pub enum RefusalCause {
     /// See [`is_host_local`].
     #[error("only addresses can allow a loopback or link-local address")]
     HostLocal,
+    /// The policy lists the check `ServiceEndpoints`.
+    #[error("it is an endpoint of a Service, and the addresses of no rule allow it")]
+    OutsideEndpoint,
     /// The proxy knows all names of an address, and an observed call only one.
     #[error("the address must belong to a host of a TCP rule")]
     UnlessTcpHost,
@@ -94,6 +101,7 @@ impl ObservedHost {
     pub fn of(to: &EgressDestination<'_>, source: ClaimSource, lookup: ClaimLookup) -> Self {
         let is_opaque = source == ClaimSource::Opaque;
         let (name, is_tcp, caveat) = match (to.binding(), lookup) {
+            _ if source == ClaimSource::ServiceEndpoint => (None, true, Some(NameCaveat::ServiceEndpoint)),
             (HostBinding::Address, _) => (None, true, None),
             (HostBinding::Resolved(name), _) => (Some(name), true, None),
             (HostBinding::Claimed(name), _) => (Some(name), is_opaque, None),
@@ -145,6 +153,10 @@ impl ObservedHost {
     /// Why the enforced policies of a table refuse the call, or may refuse it; `None` if they allow it.
     #[must_use]
     pub fn refusal<'t>(&self, table: &'t EgressTable) -> Option<(RefusalCause, EgressDenial<'t>)> {
+        if self.caveat == Some(NameCaveat::ServiceEndpoint) {
+            let verdict = table.decide_endpoint(SocketAddr::new(self.address?, self.port));
+            return Some((RefusalCause::OutsideEndpoint, verdict.refusal()?));
+        }
         let (to, is_local) = (self.destination(), self.address.is_some_and(is_host_local));
         let path = match table.decide(&to).path {
             Ok(path) => path,

@@ -4,11 +4,16 @@
 //! any one rule. A layer with enforced policies ignores its audit policies. A matching rule with an exit wins over one without, and the
 //! ceiling's exit wins over the namespace's.
 
+mod strict;
+
+pub use strict::{AddressVerdict, MAX_UDP_DESTINATIONS};
+
 use super::destination::{EgressDestination, HostName};
 use super::policy::{EgressPolicy, EgressRule, Via};
 use crate::access::PolicyMode;
 use crate::hostname::{HostMap, HostPattern};
 use crate::port_range::PortRange;
+use crate::spec::StrictCheck;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -29,6 +34,8 @@ pub enum EgressPath<'a> {
 pub struct EgressDenial<'a> {
     /// At least one policy.
     pub policies: &'a [EgressPolicy],
+    /// The check that `strict` must list before they refuse the destination.
+    pub missing_check: Option<StrictCheck>,
 }
 
 impl fmt::Display for EgressDenial<'_> {
@@ -36,10 +43,10 @@ impl fmt::Display for EgressDenial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = self.policies.iter().take(3).map(|policy| policy.name.as_str()).collect();
         write!(f, "EgressPolicy {}", names.join(", "))?;
-        match self.policies.len() - names.len() {
-            0 => Ok(()),
-            more => write!(f, " and {more} more"),
+        if let more @ 1.. = self.policies.len() - names.len() {
+            write!(f, " and {more} more")?;
         }
+        self.missing_check.map_or(Ok(()), |check| write!(f, " with strict: [{}]", check.as_str()))
     }
 }
 
@@ -115,7 +122,7 @@ impl EgressTable {
     pub fn needs_name(&self, destination: &EgressDestination<'_>) -> bool {
         let port = destination.port;
         self.enforced().any(|layer| match layer.find(destination) {
-            Some(found) => !found.policy.rules[found.index].is_tcp && layer.exit_ports.contains(port),
+            Some(found) => !found.policy.rules[found.index].is_tcp() && layer.exit_ports.contains(port),
             None => layer.name_ports.contains(port),
         })
     }
@@ -129,9 +136,7 @@ impl EgressTable {
     /// The enforced policies whose `addresses` do not allow an address.
     #[must_use]
     pub fn address_denial(&self, to: SocketAddr) -> Option<EgressDenial<'_>> {
-        let unnamed =
-            EgressDestination { address: Some(to.ip()), port: to.port(), claimed_name: None, dns_names: &[] };
-        self.decide(&unnamed).path.err()
+        self.decide(&EgressDestination::unnamed(to)).path.err()
     }
 
     /// Whether a name matches one of [`Self::tcp_hosts`].
@@ -210,6 +215,9 @@ impl Layer {
         let (mut name_ports, mut exit_ports) = (RulePorts::default(), RulePorts::default());
         for (policy, EgressPolicy { rules, .. }) in policies.iter().enumerate() {
             for (index, rule) in rules.iter().enumerate() {
+                if rule.is_udp() {
+                    continue;
+                }
                 let at = RuleIndex { policy, rule: index };
                 for host in &rule.hosts {
                     by_host.or_default(host).push(at);
@@ -217,7 +225,7 @@ impl Layer {
                 if !rule.addresses.is_empty() {
                     address_rules.push(at);
                 }
-                if rule.is_tcp {
+                if rule.is_tcp() {
                     tcp_rules.push(at);
                 } else if !rule.hosts.is_empty() {
                     name_ports.add(rule);
@@ -235,7 +243,7 @@ impl Layer {
     }
 
     fn denial(&self) -> EgressDenial<'_> {
-        EgressDenial { policies: &self.policies }
+        EgressDenial { policies: &self.policies, missing_check: None }
     }
 
     fn find(&self, to: &EgressDestination<'_>) -> Option<MatchedRule<'_>> {
@@ -254,7 +262,7 @@ impl Layer {
     }
 
     fn host_rules(&self, name: &str, is_tcp: bool) -> impl Iterator<Item = RuleIndex> {
-        self.by_host.matching(name).flatten().copied().filter(move |at| self.rule(*at).is_tcp == is_tcp)
+        self.by_host.matching(name).flatten().copied().filter(move |at| self.rule(*at).is_tcp() == is_tcp)
     }
 }
 

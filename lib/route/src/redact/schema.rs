@@ -64,7 +64,7 @@ impl Schema {
 /// The `spec` of any kind.
 pub(super) static SPEC: Schema = Object(&[
     ("parentRefs targetRef", &REFERENCE),
-    ("hostnames useDefaultGateways spillBelowHealthyPercent failoverOnErrors mode mtls", &Public),
+    ("hostnames useDefaultGateways spillBelowHealthyPercent failoverOnErrors mode mtls strict", &Public),
     ("rules", &RULE),
     ("clusters", &Object(&[("name region priority weight", &Public)])),
     ("affinity", &AFFINITY),

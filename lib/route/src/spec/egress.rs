@@ -23,6 +23,8 @@ pub struct EgressPolicySpec<Rule = EgressRuleSpec> {
     pub pod_selector: Option<Value>,
     /// Whether other destinations are refused or only reported.
     pub mode: Option<PolicyMode>,
+    /// The checks that refuse traffic. The others only report it.
+    pub strict: List<StrictCheck, 2>,
     /// The allowed destinations. The field is required, and may be an empty list.
     pub rules: Option<Vec<Rule>>,
 }
@@ -74,15 +76,58 @@ impl<'de> Deserialize<'de> for PortEntry {
 pub enum EgressProtocol {
     /// Any protocol over TCP.
     Tcp,
+    /// Datagrams to the rule's addresses.
+    Udp,
 }
 
 impl TryFrom<String> for EgressProtocol {
     type Error = ValueError;
 
     fn try_from(text: String) -> Result<Self, ValueError> {
-        (text == "TCP")
-            .then_some(EgressProtocol::Tcp)
-            .ok_or(ValueError::Expected("TCP, or omitted for TLS and HTTP"))
+        match text.as_str() {
+            "TCP" => Ok(EgressProtocol::Tcp),
+            "UDP" => Ok(EgressProtocol::Udp),
+            _ => Err(ValueError::Expected("TCP or UDP, or omitted for TLS and HTTP")),
+        }
+    }
+}
+
+/// An item of `spec.strict`: a kind of traffic that an enforced policy only reports, unless it lists the check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "&str", try_from = "String")]
+pub enum StrictCheck {
+    /// Connections to those endpoints of a local Service that are no pods of the cluster.
+    ServiceEndpoints,
+    /// UDP to private addresses outside the cluster.
+    PrivateUdp,
+}
+
+impl StrictCheck {
+    /// All checks.
+    pub const ALL: [Self; 2] = [Self::ServiceEndpoints, Self::PrivateUdp];
+
+    /// Its name in a policy.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::ServiceEndpoints => "ServiceEndpoints",
+            Self::PrivateUdp => "PrivateUDP",
+        }
+    }
+}
+
+impl From<StrictCheck> for &str {
+    fn from(check: StrictCheck) -> Self {
+        check.as_str()
+    }
+}
+
+impl TryFrom<String> for StrictCheck {
+    type Error = ValueError;
+
+    fn try_from(text: String) -> Result<Self, ValueError> {
+        let found = Self::ALL.into_iter().find(|check| check.as_str() == text);
+        found.ok_or(ValueError::Expected("ServiceEndpoints or PrivateUDP"))
     }
 }
 

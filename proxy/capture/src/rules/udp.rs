@@ -1,14 +1,11 @@
 //! The UDP rules of a pod that an EgressPolicy selects: the DNS redirect, and the reject of UDP to the outside.
-//!
-//! A sidecar's rules never change, but its cluster may grow into any private range. So those ranges stay reachable, except at
-//! the port of HTTP/3.
 
 use super::*;
+use sealane_core::net::ports::UDP_REJECTED_REPORT_PORT;
 use sealane_core::net::resolv_conf::DNS_PORT;
 
 pub(super) const UDP_CHAIN: &str = "udp-egress";
-const UDP: u8 = 17;
-const HTTP3_PORT: u16 = 443;
+pub(super) const UDP: u8 = 17;
 const CT_DIRECTION: u32 = 1;
 const CT_ZONE: u32 = 17;
 const PROXY_DNS_ZONE: u16 = 1;
@@ -16,9 +13,6 @@ const CT_DIRECTION_ORIGINAL: u8 = 0;
 const CT_DIRECTION_REPLY: u8 = 1;
 const ICMP_TYPE_AND_CODE: (u32, u32) = (0, 2);
 const ICMP_HEADER_BYTES: u32 = 8;
-/// The ranges from which clusters take the addresses of pods and nodes, and those for multicast and broadcast.
-const PRIVATE_RANGES: [&str; 7] =
-    ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "224.0.0.0/3", "fc00::/7", "ff00::/8"];
 
 impl CaptureRules<'_> {
     fn dns_redirects(&self, family: NftFamily) -> impl Iterator<Item = &DnsRedirect> {
@@ -67,15 +61,12 @@ impl CaptureRules<'_> {
     /// Rules that give the proxy's queries their own conntrack zone. Otherwise an application's query that reuses the source port
     /// of one would match its entry, and skip the redirect. Replies stay in the default zone, and so need no rule.
     pub(super) fn dns_zone_rules(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
-        let load = NetlinkAttributes::default()
-            .number(1, DATA_REGISTER)
-            .nested(2, &value(&PROXY_DNS_ZONE.to_ne_bytes()));
         let set = NetlinkAttributes::default()
             .number(2, CT_ZONE)
             .bytes(3, &[CT_DIRECTION_ORIGINAL])
             .number(4, DATA_REGISTER);
         let rule = |dns: &DnsRedirect| {
-            let set_zone = vec![expression("immediate", &load), expression("ct", &set)];
+            let set_zone = vec![load(DATA_REGISTER, &PROXY_DNS_ZONE.to_ne_bytes()), expression("ct", &set)];
             [self.match_queries(dns.nameserver, CMP_EQUAL), set_zone].concat()
         };
         self.dns_redirects(family).filter(|dns| self.captures_nameserver(dns.nameserver)).map(rule).collect()
@@ -104,33 +95,54 @@ impl CaptureRules<'_> {
 
     /// The rules of [`UDP_CHAIN`], if the pod has it. A drop in the output hook fails the `send` at once, with `EPERM`.
     pub(super) fn udp_reject_rules(&self, family: NftFamily) -> Option<Vec<Vec<NetlinkAttributes>>> {
-        let is_bypassed = self.node.is_some_and(|node| node.is_bypassed);
-        let cluster = self.udp.reject_outside.as_ref().filter(|_| !is_bypassed)?;
-        let in_range = |range: &Cidr| {
-            (NftFamily::of(range.network()) == family)
-                .then(|| match_range(family, range.network(), range.bits()))
-        };
+        let allowed = self.udp.reject_except.as_ref().filter(|_| !self.is_bypassed())?;
+        let mut rules = self.udp_exemptions(family);
+        rules.extend(accept_destinations(family, allowed.iter().copied()));
+        rules.extend(self.udp.is_reported.then(|| udp_report::copy_rule(family, UDP_REJECTED_REPORT_PORT)));
+        rules.push(vec![decide(VERDICT_DROP)]);
+        Some(rules)
+    }
+
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.node.is_some_and(|node| node.is_bypassed)
+    }
+
+    /// Rules that accept the packets to which no EgressPolicy applies.
+    pub(super) fn udp_exemptions(&self, family: NftFamily) -> Vec<Vec<NetlinkAttributes>> {
         let direction = NetlinkAttributes::default().number(1, DATA_REGISTER).number(2, CT_DIRECTION);
-        let mut allowed = vec![
+        let (loopback, bits) = family.loopback();
+        let matches = [
             vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[UDP])],
             vec![expression("ct", &direction), compare(CMP_EQUAL, &[CT_DIRECTION_REPLY])],
             vec![meta(META_OUTPUT_INTERFACE), compare(CMP_EQUAL, &LOOPBACK_INTERFACE_INDEX.to_ne_bytes())],
             match_port(DNS_PORT),
+            match_range(family, loopback, bits),
         ];
-        allowed.extend(
-            [family.loopback()]
-                .into_iter()
-                .chain(family.link_local().map(|it| (it.network(), it.bits())))
-                .map(|(network, bits)| match_range(family, network, bits)),
-        );
-        allowed.extend(self.excluded_ports.iter().map(|port| match_port(port.get())));
-        allowed.extend(cluster.iter().chain(self.excluded_ranges).filter_map(in_range));
-        let is_not_http3 =
-            vec![field(TRANSPORT_HEADER, TARGET_PORT), compare(CMP_NOT_EQUAL, &HTTP3_PORT.to_be_bytes())];
-        let private = PRIVATE_RANGES.map(|range| range.parse::<Cidr>().expect("the constants are valid"));
-        allowed
-            .extend(private.iter().filter_map(in_range).map(|range| [range, is_not_http3.clone()].concat()));
-        let accepts = allowed.into_iter().map(|matches| [matches, vec![decide(VERDICT_ACCEPT)]].concat());
-        Some(accepts.chain([vec![decide(VERDICT_DROP)]]).collect())
+        let ports = self.excluded_ports.iter().map(|port| match_port(port.get()));
+        let ranges =
+            family.link_local().chain(self.excluded_ranges.iter().copied()).map(UdpDestination::all_ports);
+        matches.into_iter().chain(ports).map(accept).chain(accept_destinations(family, ranges)).collect()
     }
+}
+
+fn accept(matches: Vec<NetlinkAttributes>) -> Vec<NetlinkAttributes> {
+    [matches, vec![decide(VERDICT_ACCEPT)]].concat()
+}
+
+/// A rule for each destination of this address family.
+fn accept_destinations(
+    family: NftFamily,
+    destinations: impl Iterator<Item = UdpDestination>,
+) -> impl Iterator<Item = Vec<NetlinkAttributes>> {
+    destinations.filter(move |to| NftFamily::of(to.range.network()) == family).map(move |to| {
+        let mut matches = match_range(family, to.range.network(), to.range.bits());
+        if to != UdpDestination::all_ports(to.range) {
+            matches.extend([
+                field(TRANSPORT_HEADER, TARGET_PORT),
+                compare(CMP_AT_LEAST, &to.first_port.to_be_bytes()),
+                compare(CMP_AT_MOST, &to.last_port.to_be_bytes()),
+            ]);
+        }
+        accept(matches)
+    })
 }

@@ -167,7 +167,10 @@ impl SnapshotBuilder {
                 routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
                 Arc::new(outbound)
             };
-            if !is_meshed {
+            // Through the cluster IP, kube-proxy could pick a refused endpoint.
+            if !is_meshed
+                && !choices.iter().any(|choice| matches!(choice.dial, Err(UndialableReason::EgressDenied)))
+            {
                 let (via, dial) =
                     (UpstreamRoute::ClusterIp(cluster_ip), Ok(self.plaintext_dial(of, cluster_ip, None)));
                 let last = self.local_choice(of, FailoverPriority::Last, (via, dial), 0);
@@ -176,8 +179,9 @@ impl SnapshotBuilder {
             }
             ports.insert(port.port, outbound(choices));
         }
+        let has_outside_endpoints = endpoints().any(|endpoint| endpoint.is_outside);
         let (service, affinity) = (item.service.clone(), item.affinity);
-        LocalService { service, ports, ports_without_agent, affinity, is_meshed }
+        LocalService { service, ports, ports_without_agent, affinity, is_meshed, has_outside_endpoints }
     }
 
     /// Builds the local Services that policies name as authorizers.
@@ -205,17 +209,8 @@ impl SnapshotBuilder {
         of: ServicePort<'_>,
         endpoints: &[LocalEndpointItem],
     ) -> Vec<Arc<UpstreamChoice>> {
-        let mut choices = Vec::new();
-        for endpoint in endpoints {
-            let priority = if endpoint.fallback { FailoverPriority::Next } else { FailoverPriority::First };
-            choices.push(self.endpoint_choice(
-                of,
-                priority,
-                endpoint.application,
-                endpoint.meshed.as_ref(),
-                endpoint.pod_hash,
-            ));
-        }
+        let mut choices: Vec<_> =
+            endpoints.iter().map(|endpoint| self.endpoint_choice(of, endpoint)).collect();
         choices.sort_by_key(|choice| choice.priority);
         choices
     }
@@ -226,7 +221,9 @@ impl SnapshotBuilder {
         for (port, service) in item.ports.iter().filter(|(port, _)| meshed.serves(port.port)) {
             let of = ServicePort { cluster: &cluster, service, port: port.port };
             let application = SocketAddr::new(address, port.port);
-            let choice = self.endpoint_choice(of, FailoverPriority::First, application, Some(meshed), None);
+            let endpoint =
+                LocalEndpointItem { meshed: Some(meshed.clone()), ..LocalEndpointItem::at(application) };
+            let choice = self.endpoint_choice(of, &endpoint);
             let outbound = Arc::new(OutboundPort::new(app_protocol::declared(port), vec![choice]));
             ports.insert(port.port, (service.clone(), outbound));
         }
@@ -241,20 +238,22 @@ impl SnapshotBuilder {
     }
 
     /// Builds the choice for one endpoint: mTLS if its sidecar serves the port, and plaintext otherwise.
-    fn endpoint_choice(
-        &mut self,
-        of: ServicePort<'_>,
-        priority: FailoverPriority,
-        application: SocketAddr,
-        meshed: Option<&MeshedPeer>,
-        pod_hash: Option<u64>,
-    ) -> Arc<UpstreamChoice> {
-        let route = match meshed.filter(|meshed| meshed.serves(application.port())) {
+    fn endpoint_choice(&mut self, of: ServicePort<'_>, endpoint: &LocalEndpointItem) -> Arc<UpstreamChoice> {
+        let LocalEndpointItem { application, pod_hash, .. } = *endpoint;
+        let priority = if endpoint.fallback { FailoverPriority::Next } else { FailoverPriority::First };
+        // Only a meshed pod has EgressPolicies, and reports outside hosts.
+        let is_outside_endpoint = endpoint.is_outside && self.mesh_item.is_some();
+        let route = match endpoint.meshed.as_ref().filter(|meshed| meshed.serves(application.port())) {
             Some(meshed) => {
                 (UpstreamRoute::Pod(application), self.sidecar_dial(of.cluster, application, meshed))
             }
+            None if is_outside_endpoint && self.egress.decide_endpoint(application).refusal().is_some() => {
+                (UpstreamRoute::Plaintext(application), Err(UndialableReason::EgressDenied))
+            }
             None => {
-                (UpstreamRoute::Plaintext(application), Ok(self.plaintext_dial(of, application, pod_hash)))
+                let dial =
+                    DialConfig { is_outside_endpoint, ..self.plaintext_dial(of, application, pod_hash) };
+                (UpstreamRoute::Plaintext(application), Ok(dial))
             }
         };
         // Leave the port out, so that a client reaches the same pod at every port of the Service.
@@ -289,7 +288,13 @@ impl SnapshotBuilder {
         let address = GatewayAddress { host: GatewayHost::Ip(to.ip()), port: to.port() };
         let peer = PoolPeer::Plaintext { service: of.service.clone(), port: of.port, pod_hash };
         let pool = self.upstreams.pool((address.clone(), peer), None, &UpstreamRoute::Plaintext(to));
-        DialConfig { address, mtls: None, cluster_removed: CancellationToken::new(), pool }
+        DialConfig {
+            address,
+            mtls: None,
+            is_outside_endpoint: false,
+            cluster_removed: CancellationToken::new(),
+            pool,
+        }
     }
 
     fn sidecar_dial(

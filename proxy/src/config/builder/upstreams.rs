@@ -167,7 +167,7 @@ impl UpstreamBuilder {
         };
         let pool = self.pool((address.clone(), peer), Some(&tls), via);
         let mtls = Some(MtlsDial { target, server_name, accepted, tls, peer_name: Default::default() });
-        Ok(DialConfig { address, mtls, cluster_removed, pool })
+        Ok(DialConfig { address, mtls, is_outside_endpoint: false, cluster_removed, pool })
     }
 
     /// The session pool for this key and TLS configuration.

@@ -2,7 +2,7 @@
 
 use super::access;
 use crate::authz::rate_limit::RateLimit;
-use crate::config::cluster_addresses::ClusterAddresses;
+use crate::config::cluster_addresses::{AddressList, ClusterAddresses};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol, SessionAffinity};
 use sealane_core::name::ServiceKey;
@@ -89,6 +89,15 @@ pub(crate) struct LocalEndpointItem {
     pub(crate) fallback: bool,
     /// A hash of the pod's UID; `None` without a pod, and from an earlier agent.
     pub(crate) pod_hash: Option<u64>,
+    /// Whether the address is no pod's, so that EgressPolicies apply.
+    pub(crate) is_outside: bool,
+}
+
+impl LocalEndpointItem {
+    /// A preferred endpoint of a pod without a proxy.
+    pub(crate) fn at(application: SocketAddr) -> Self {
+        LocalEndpointItem { application, meshed: None, fallback: false, pod_hash: None, is_outside: false }
+    }
 }
 
 /// The sidecar of a meshed pod.
@@ -157,17 +166,37 @@ fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
 
 /// Parses the addresses of the cluster.
 pub(super) fn cluster_addresses(message: wire::ClusterAddresses) -> Result<ClusterAddresses, InvalidMessage> {
-    for (name, bytes, size) in [("ipv4", &message.ipv4, 4), ("ipv6", &message.ipv6, 16)] {
+    let mapped = |it: wire::MappedPorts| {
+        let ports = it.ports.iter().map(|port| field::port(*port, "mapped_ports.ports"));
+        Ok((address_list(it.ipv4, it.ipv6)?, ports.collect::<Result<_, _>>()?))
+    };
+    let outside = |it: &wire::OutsideEndpoint| {
+        let endpoint = (
+            address(&it.address, "outside_endpoints.address")?,
+            field::port(it.port, "outside_endpoints.port")?,
+        );
+        Ok((address(&it.cluster_ip, "outside_endpoints.cluster_ip")?, endpoint.into()))
+    };
+    Ok(ClusterAddresses {
+        import_ranges: ranges(&message.import_ranges, "import_ranges")?,
+        ranges: ranges(&message.ranges, "ranges")?,
+        single: address_list(message.ipv4, message.ipv6)?,
+        mapped_ports: message.mapped_ports.into_iter().map(mapped).collect::<Result<_, InvalidMessage>>()?,
+        outside_endpoints: message
+            .outside_endpoints
+            .iter()
+            .map(outside)
+            .collect::<Result<_, InvalidMessage>>()?,
+    })
+}
+
+fn address_list(ipv4: Vec<u8>, ipv6: Vec<u8>) -> Result<AddressList, InvalidMessage> {
+    for (name, bytes, size) in [("ipv4", &ipv4, 4), ("ipv6", &ipv6, 16)] {
         if !bytes.len().is_multiple_of(size) {
             return Err(InvalidMessage::new(name, "must contain only whole addresses"));
         }
     }
-    Ok(ClusterAddresses {
-        import_ranges: ranges(&message.import_ranges, "import_ranges")?,
-        ranges: ranges(&message.ranges, "ranges")?,
-        ipv4: message.ipv4,
-        ipv6: message.ipv6,
-    })
+    Ok(AddressList { ipv4, ipv6 })
 }
 
 /// Parses the address of a local destination.
@@ -249,6 +278,7 @@ fn endpoint(message: wire::LocalEndpoint) -> Result<LocalEndpointItem, InvalidMe
         meshed: message.meshed.as_ref().map(meshed_peer).transpose()?,
         fallback: message.fallback,
         pod_hash: message.pod_hash,
+        is_outside: message.outside,
     })
 }
 

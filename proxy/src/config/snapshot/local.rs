@@ -114,12 +114,15 @@ pub(crate) struct LocalService {
     pub(crate) service: ServiceKey,
     /// The Service's TCP ports.
     pub(crate) ports: BTreeMap<u16, Arc<OutboundPort>>,
-    /// The ports while the agent is unreachable, with the cluster IP as the last candidate. Empty if the Service is meshed.
+    /// The ports while the agent is unreachable, with the cluster IP as the last candidate. Empty if the Service is meshed. A port
+    /// is left out if EgressPolicies refuse one of its endpoints.
     pub(crate) ports_without_agent: BTreeMap<u16, Arc<OutboundPort>>,
     /// The session affinity.
     pub(crate) affinity: SessionAffinity,
     /// Whether an endpoint is meshed. A Service without endpoints keeps its last value.
     pub(crate) is_meshed: bool,
+    /// Whether an endpoint is no pod of the cluster.
+    pub(crate) has_outside_endpoints: bool,
 }
 
 /// A Service that a policy names as its authorizer. It needs no cluster IP, and the proxy's pod need not be meshed.
@@ -184,6 +187,7 @@ impl LocalPod {
         Ok(DialConfig {
             address: sidecar.address.clone(),
             mtls: Some(MtlsDial { target, server_name, ..mtls }),
+            is_outside_endpoint: false,
             cluster_removed: sidecar.cluster_removed.clone(),
             pool: Arc::default(),
         })

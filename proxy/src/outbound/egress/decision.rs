@@ -314,7 +314,7 @@ impl EgressCall {
             .into_iter()
             .find(|it| it.path == EgressPath::Via(via))?;
         let rule = &matched.policy.rules[matched.index];
-        if !rule.is_tcp {
+        if !rule.is_tcp() {
             return self.claimed_name.as_ref();
         }
         self.dns_names.iter().find(|name| rule.hosts.iter().any(|host| host.matches(name.as_str())))

@@ -82,6 +82,7 @@ fn table(rules: Vec<EgressRule>) -> EgressTable {
         name: "shop/web".to_owned(),
         mode: PolicyMode::Enforce,
         is_ceiling: false,
+        strict: Vec::new(),
         rules,
     }])
 }
@@ -90,7 +91,7 @@ fn host_rule(host: &str, is_tcp: bool) -> EgressRule {
     EgressRule {
         hosts: vec![HostPattern::parse(host).unwrap()],
         ports: vec![443],
-        is_tcp,
+        protocol: is_tcp.then_some(sealane_route::egress::EgressProtocol::Tcp),
         ..EgressRule::default()
     }
 }
@@ -100,7 +101,7 @@ fn cluster_dns() -> ConfigItem {
     let port =
         Port { name: port_name(), protocol: Protocol::Tcp, port: CLUSTER_DNS.port(), app_protocol: None };
     let application = ([10, 1, 0, 2], 53).into();
-    let endpoint = LocalEndpointItem { application, meshed: None, fallback: false, pod_hash: None };
+    let endpoint = LocalEndpointItem::at(application);
     let item = LocalServiceItem {
         service: service(),
         ports: vec![(port, vec![endpoint])],
@@ -309,6 +310,7 @@ async fn a_wildcard_of_the_ceiling_does_not_hide_the_target_of_an_alias() {
         name: format!("shop/{is_ceiling}"),
         mode: PolicyMode::Enforce,
         is_ceiling,
+        strict: Vec::new(),
         rules: vec![host_rule(host, true)],
     };
     let (nameserver, table) =

@@ -7,6 +7,7 @@ use crate::balance::EjectionState;
 use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination};
 use crate::config::snapshot::local::LocalDestination;
 use crate::config::snapshot::{ConfigSnapshot, UpstreamRoute};
+use sealane_route::egress::StrictCheck;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,10 @@ pub(super) fn resolve<'a>(
         return None;
     };
     let port = last.ports.get(&address.port()).filter(|port| !port.choices.is_empty())?;
+    // The last endpoints were checked by earlier policies.
+    if last.has_outside_endpoints && snapshot.egress.is_strict(StrictCheck::ServiceEndpoints) {
+        return None;
+    }
     let is_expired = deleted_at.elapsed() >= DRAIN_TIMEOUT;
     // Another workload may have an endpoint's address by now, and only mTLS would notice.
     if is_expired && port.choices.iter().any(|choice| matches!(choice.via, UpstreamRoute::Plaintext(_))) {

@@ -12,6 +12,7 @@ use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::outbound::call::{client_draw, client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
+use crate::outbound::egress::service_endpoint;
 use crate::session::request_endpoint::RequestPoolKey;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{RetryResult, ServiceRequests};
@@ -266,6 +267,14 @@ impl<'a> ServiceSelector<'a> {
 
     /// The error for a request that no endpoint is left for.
     fn unavailable(&mut self, port: &OutboundPort) -> ProxyError {
+        if let Some(endpoint) =
+            service_endpoint::first_if_all_refused(port).filter(|_| self.client.test.is_none())
+        {
+            let HttpClient { context, from, .. } = self.client;
+            let connection =
+                context.connections.begin(TrafficDirection::Outbound, Some(self.service()), *from);
+            return service_endpoint::refuse(context, connection, endpoint).into();
+        }
         self.refusal.take().unwrap_or_else(|| {
             let why = match port.choices.iter().find_map(|choice| choice.dial.as_ref().err()) {
                 _ if self.attempts > 0 => NoEndpointReason::AllRefused,

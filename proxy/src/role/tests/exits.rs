@@ -162,8 +162,13 @@ async fn via_uses_only_its_clusters_in_their_order_and_never_dials_directly() {
         let via = Some(Via { service: service(), clusters: clusters.iter().map(|it| name(it)).collect() });
         let hosts = vec![HostPattern::parse("*.test").unwrap()];
         let rules = vec![EgressRule { hosts, ports: vec![address.port()], via, ..Default::default() }];
-        let policy =
-            EgressPolicy { name: "shop/web".to_owned(), mode: PolicyMode::Enforce, is_ceiling: false, rules };
+        let policy = EgressPolicy {
+            name: "shop/web".to_owned(),
+            mode: PolicyMode::Enforce,
+            is_ceiling: false,
+            strict: Vec::new(),
+            rules,
+        };
         let (egress, mesh) = (Some(Arc::new(EgressTable::new(vec![policy]))), Some(MeshItem::default()));
         context.current.store(exits.client.builder().apply(ConfigDelta {
             egress,

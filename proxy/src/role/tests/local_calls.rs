@@ -8,6 +8,7 @@ mod import_lookups;
 mod kube_proxy;
 mod lookups;
 mod original_source;
+mod strict;
 mod syn_checks;
 
 use super::*;

@@ -8,6 +8,7 @@ use crate::index::ClusterIndex;
 use sealane_core::name::NetworkName;
 use sealane_core::net::cidr::{self, Cidr};
 use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
 use std::net::IpAddr;
 use std::ops::Bound;
 
@@ -15,6 +16,8 @@ use std::ops::Bound;
 const MAX_RANGES: usize = 256;
 /// The maximum number of single addresses, which take 32 KiB in IPv4. Those of Services come first.
 const MAX_ADDRESSES: usize = 8_192;
+/// The maximum number of outside endpoints, which take 64 KiB in IPv4.
+const MAX_OUTSIDE_ENDPOINTS: usize = 4_096;
 
 impl ClusterIndex {
     /// Those of the cluster's Service CIDRs that are plausible. One that contains a pod was configured too wide.
@@ -25,7 +28,8 @@ impl ClusterIndex {
         plausible.take(MAX_RANGES).collect()
     }
 
-    /// The Service CIDRs, the pod CIDRs of the network `own`, and the cluster IPs and pod addresses outside them.
+    /// The Service CIDRs, the pod CIDRs of the network `own`, and the cluster IPs and pod addresses outside them. Also the mapped ports,
+    /// which share a limit of the same size, and the endpoints that a policy may refuse.
     #[must_use]
     pub fn cluster_addresses(&self, service_cidrs: &[Cidr], own: &NetworkName) -> wire::ClusterAddresses {
         let mut ranges = self.service_ranges(service_cidrs);
@@ -34,18 +38,49 @@ impl ClusterIndex {
         let services =
             uncovered(&ranges, |after| Some(*self.services_at.range((after, Bound::Unbounded)).next()?.0));
         let pods = uncovered(&ranges, |after| Some(*self.pods_at.range((after, Bound::Unbounded)).next()?.0));
-        let mut message = wire::ClusterAddresses {
+        let [ipv4, ipv6] = concatenate(services.chain(pods).take(MAX_ADDRESSES));
+        let (refusable, mut room) = (self.refusable_endpoints(), MAX_ADDRESSES);
+        let mapped_ports = self.mapped_ports(|key| !refusable.contains_key(key)).into_iter().filter_map(
+            |(addresses, ports)| {
+                room = room.checked_sub(addresses.len() + ports.len())?;
+                let [ipv4, ipv6] = concatenate(addresses);
+                Some(wire::MappedPorts { ipv4, ipv6, ports: ports.into_iter().map(u32::from).collect() })
+            },
+        );
+        let outside_endpoints = refusable.iter().flat_map(|(key, endpoints)| {
+            self.services.get(*key).into_iter().flat_map(|service| &service.cluster_ips).flat_map(
+                move |cluster_ip| {
+                    endpoints.iter().filter(|it| it.is_ipv4() == cluster_ip.is_ipv4()).map(|endpoint| {
+                        wire::OutsideEndpoint {
+                            cluster_ip: field::address_bytes(*cluster_ip),
+                            address: field::address_bytes(endpoint.ip()),
+                            port: endpoint.port().into(),
+                        }
+                    })
+                },
+            )
+        });
+        wire::ClusterAddresses {
+            import_ranges: Vec::new(),
             ranges: ranges.iter().map(ToString::to_string).collect(),
-            ..Default::default()
-        };
-        for address in services.chain(pods).take(MAX_ADDRESSES) {
-            match address {
-                IpAddr::V4(v4) => message.ipv4.extend(v4.octets()),
-                IpAddr::V6(v6) => message.ipv6.extend(v6.octets()),
-            }
+            ipv4,
+            ipv6,
+            mapped_ports: mapped_ports.collect(),
+            outside_endpoints: outside_endpoints.take(MAX_OUTSIDE_ENDPOINTS).collect(),
         }
-        message
     }
+}
+
+/// The bytes of the IPv4 addresses, and those of the IPv6 addresses.
+fn concatenate(addresses: impl IntoIterator<Item = IpAddr>) -> [Vec<u8>; 2] {
+    let (mut ipv4, mut ipv6) = (Vec::new(), Vec::new());
+    for address in addresses {
+        match address {
+            IpAddr::V4(v4) => ipv4.extend(v4.octets()),
+            IpAddr::V6(v6) => ipv6.extend(v6.octets()),
+        }
+    }
+    [ipv4, ipv6]
 }
 
 /// The addresses of a set that are in none of `ranges`. `next_address` returns the lowest one above a bound. Visits one address
@@ -102,10 +137,10 @@ mod tests {
             ("10.0.0.0/8", vec!["10.244.0.0/24"], with_service),
         ] {
             let expected = wire::ClusterAddresses {
-                import_ranges: Vec::new(),
                 ranges: ranges.into_iter().map(str::to_owned).collect(),
                 ipv4,
                 ipv6: Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1).octets().into(),
+                ..Default::default()
             };
             let own = NetworkName::parse("flat").unwrap();
             assert_eq!(index.cluster_addresses(&[service_cidr.parse().unwrap()], &own), expected);

@@ -14,10 +14,12 @@ use crate::index::{
 };
 use sealane_core::kind::Kind;
 use sealane_core::name::Namespace;
+use sealane_core::net::udp::UdpAllowlist;
 use sealane_route::access::PolicyMode;
-use sealane_route::egress::{EgressPolicy, EgressRule, EgressTable};
+use sealane_route::egress::{EgressPolicy, EgressRule, EgressTable, StrictCheck};
 use sealane_route::spec::{EgressPolicySpec, FieldPath, PartialSpec};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The fields of an EgressPolicy that the agent uses.
@@ -27,6 +29,8 @@ pub struct IndexedEgressPolicy {
     pub selector: PodSelector,
     /// Whether other destinations are refused or only reported.
     pub mode: PolicyMode,
+    /// The checks that refuse traffic if the policy is enforced.
+    pub strict: Vec<StrictCheck>,
     /// The allowed destinations.
     pub rules: Arc<[EgressRule]>,
     /// Validation errors, for the policy's author.
@@ -61,6 +65,11 @@ impl IndexedEgressPolicy {
             errors.push(FieldPath::spec().missing("rules", "to allow no destination, write rules: []"));
         }
         let mode = spec.mode.unwrap_or(PolicyMode::Enforce);
+        // Like an invalid mode, an invalid `strict` fails closed.
+        let is_strict = |check: &StrictCheck| {
+            spec.strict.contains(check) || spec.strict.is_empty() && written.get("strict").is_some()
+        };
+        let strict = StrictCheck::ALL.into_iter().filter(is_strict).collect();
         let rules = rule::parse_rules(&spec.rules.unwrap_or_default(), &key.namespace, &mut errors);
         errors.extend(unknown);
         let found =
@@ -68,6 +77,7 @@ impl IndexedEgressPolicy {
         let policy = IndexedEgressPolicy {
             selector,
             mode,
+            strict,
             rules: if found.is_empty() { rules.into() } else { Arc::default() },
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
@@ -77,6 +87,25 @@ impl IndexedEgressPolicy {
         field_errors.extend(found.into_iter().map(|error| FieldError { effect, ..error }));
         Ok((key, policy))
     }
+}
+
+impl IndexedEgressPolicy {
+    /// Whether it has a field that proxies without the feature `egress-v2` do not enforce.
+    #[must_use]
+    pub fn needs_egress_v2(&self) -> bool {
+        !self.strict.is_empty() || self.rules.iter().any(|rule| rule.is_udp() || !rule.port_ranges.is_empty())
+    }
+}
+
+/// The fingerprint by which a pod's annotation names its allowlist; `None` for the default.
+#[must_use]
+pub fn udp_fingerprint(allowlist: &UdpAllowlist) -> Option<NonZeroU64> {
+    if *allowlist == UdpAllowlist::default() {
+        return None;
+    }
+    let destinations = Vec::from_iter(allowlist.destinations.iter().map(ToString::to_string)).join(",");
+    let digest = sealane_trust::sha256(format!("{} {destinations}", allowlist.rejects_private).as_bytes());
+    NonZeroU64::new(u64::from_be_bytes(*digest.first_chunk()?) | 1)
 }
 
 impl ClusterIndex {
@@ -99,12 +128,28 @@ impl ClusterIndex {
     /// The table by which the proxy of such a pod decides. It copies every host, so do not build one for each pod.
     #[must_use]
     pub fn egress_from(&self, namespace: &Namespace, labels: &PodLabels) -> EgressTable {
+        self.egress_table(namespace, labels, |_| true)
+    }
+
+    /// What such a pod's policies say about UDP, and whether that exceeds the limit of its capture rules.
+    #[must_use]
+    pub fn udp_allowlist_of(&self, namespace: &Namespace, labels: &PodLabels) -> (UdpAllowlist, bool) {
+        self.egress_table(namespace, labels, EgressRule::is_udp).udp_allowlist()
+    }
+
+    fn egress_table(
+        &self,
+        namespace: &Namespace,
+        labels: &PodLabels,
+        is_kept: fn(&EgressRule) -> bool,
+    ) -> EgressTable {
         let policies =
             self.egress_policies_of(namespace, labels).into_iter().map(|(key, policy)| EgressPolicy {
                 name: key.to_string(),
                 mode: policy.mode,
                 is_ceiling: self.is_system(key.namespace.as_str()),
-                rules: policy.rules.to_vec(),
+                strict: policy.strict.clone(),
+                rules: policy.rules.iter().filter(|rule| is_kept(rule)).cloned().collect(),
             });
         EgressTable::new(policies.collect())
     }

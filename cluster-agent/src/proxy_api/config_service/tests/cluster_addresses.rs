@@ -17,7 +17,7 @@ fn addresses(pods: &[[u8; 4]]) -> Option<wire::ClusterAddresses> {
         import_ranges: vec!["240.0.0.0/16".to_owned()],
         ranges: vec!["10.96.0.0/12".to_owned()],
         ipv4: pods.concat(),
-        ipv6: Vec::new(),
+        ..Default::default()
     })
 }
 

@@ -171,9 +171,13 @@ impl MockAgent {
         mode: wire::AccessMode,
         rules: Vec<wire::EgressRule>,
     ) {
+        self.set_egress_policy(caller, wire::EgressPolicy { mode: mode.into(), rules, ..Default::default() })
+            .await;
+    }
+
+    pub(super) async fn set_egress_policy(&self, caller: &Caller, policy: wire::EgressPolicy) {
         let mut changes = caller.context.connections.watch(crate::connections::PolicyKind::Egress);
-        let policy =
-            wire::EgressPolicy { name: "shop/web".to_owned(), mode: mode.into(), ceiling: false, rules };
+        let policy = wire::EgressPolicy { name: "shop/web".to_owned(), ..policy };
         self.state().own_egress = Some(wire::OwnEgress { policies: vec![policy] });
         self.state().send(false, &[], Vec::new());
         timeout(WAIT_TIMEOUT, changes.changed()).await.unwrap();

@@ -14,7 +14,7 @@ fn cluster_addresses() -> Option<wire::ClusterAddresses> {
         import_ranges: vec!["127.240.0.0/16".to_owned()],
         ranges: vec!["127.77.0.0/16".to_owned(), "127.210.0.0/16".to_owned()],
         ipv4: [[127, 0, 0, 9], [127, 0, 0, 1]].concat(),
-        ipv6: Vec::new(),
+        ..Default::default()
     })
 }
 
@@ -59,6 +59,37 @@ async fn egress_policy_allows_calls_inside_the_cluster_without_the_agent_also_af
             assert_eq!(caller.call(app_at(ip.into(), "outside").await).await.as_deref(), RESET, "{ip:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn without_the_agent_a_node_port_needs_no_rule_but_a_refused_endpoint_stays_refused() {
+    let mesh = start(|mesh| mesh.port_mapping_ranges.push("127.201.0.0/16".to_owned()), None).await;
+    let (node_port, ssh) =
+        (app_at([127, 201, 0, 1].into(), "node port").await, app_at([127, 201, 0, 1].into(), "ssh").await);
+    let endpoint = |last, host| wire::OutsideEndpoint {
+        cluster_ip: vec![127, 210, 0, last],
+        address: vec![192, 0, 2, host],
+        port: 80,
+    };
+    mesh.agent.state().cluster_addresses = cluster_addresses().map(|known| wire::ClusterAddresses {
+        mapped_ports: vec![wire::MappedPorts {
+            ipv4: vec![127, 201, 0, 1],
+            ipv6: Vec::new(),
+            ports: vec![node_port.port().into()],
+        }],
+        outside_endpoints: vec![endpoint(1, 1), endpoint(2, 2)],
+        ..known
+    });
+    mesh.agent.set_egress_policy(&mesh.caller, super::strict::policy(&["192.0.2.1/32"])).await;
+    mesh.agent.stop(&mesh.caller).await;
+    skip_grace_period().await;
+    assert_eq!(mesh.caller.call(node_port).await.as_deref(), Ok("node port"));
+    assert_eq!(mesh.caller.call(ssh).await.as_deref(), RESET);
+    assert_eq!(
+        mesh.caller.call(app_at([127, 210, 0, 1].into(), "allowed").await).await.as_deref(),
+        Ok("allowed")
+    );
+    assert_eq!(mesh.caller.call(app_at([127, 210, 0, 2].into(), "refused").await).await.as_deref(), RESET);
 }
 
 #[tokio::test]

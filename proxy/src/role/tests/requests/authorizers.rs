@@ -30,7 +30,7 @@ fn policy(app: SocketAddr, mode: PolicyMode, authorizer: Authorizer) -> AccessTa
 }
 
 fn plaintext(application: SocketAddr) -> LocalEndpointItem {
-    LocalEndpointItem { application, meshed: None, fallback: false, pod_hash: None }
+    LocalEndpointItem::at(application)
 }
 
 /// Sets the endpoints of the Service `auth/opa`.

@@ -56,12 +56,7 @@ fn routing(objects: &[RoutingObject], backends: &[(&str, &[SocketAddr])]) -> Rou
     let port = Port { name: port_name(), protocol: Protocol::Tcp, port: 80, app_protocol: None };
     let mut local = Vec::new();
     for (number, (name, apps)) in (1..).zip(backends) {
-        let endpoint = |app: &SocketAddr| LocalEndpointItem {
-            application: *app,
-            meshed: None,
-            fallback: false,
-            pod_hash: None,
-        };
+        let endpoint = |app: &SocketAddr| LocalEndpointItem::at(*app);
         let item = LocalServiceItem {
             service: format!("shop/{name}").parse().unwrap(),
             ports: vec![(port.clone(), apps.iter().map(endpoint).collect())],

@@ -2,11 +2,10 @@
 
 use crate::index::policy::rule::address_range;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
-use sealane_route::egress::{EgressRule, HostName, Via};
+use sealane_route::egress::{EgressRule, HostName, MAX_UDP_DESTINATIONS, Via};
 use sealane_route::hostname::HostPattern;
 use sealane_route::spec::{
-    EgressProtocol, EgressRuleSpec, FieldPath, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, PortEntry,
-    ValueError, ViaSpec,
+    EgressRuleSpec, FieldPath, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, PortEntry, ValueError, ViaSpec,
 };
 use sealane_route::validation::SpecError;
 use serde_json::Value;
@@ -39,6 +38,12 @@ pub(super) fn parse_rules(
             errors.push(path.error(reason));
         }
     }
+    if rules.iter().flat_map(EgressRule::udp_destinations).nth(MAX_UDP_DESTINATIONS).is_some() {
+        let reason = format!(
+            "has more than {MAX_UDP_DESTINATIONS} pairs of an address and a port for UDP; use wider ranges"
+        );
+        errors.push(path.error(reason));
+    }
     rules
 }
 
@@ -49,7 +54,7 @@ fn parse_rule(path: &FieldPath, written: &Value, namespace: &Namespace) -> Resul
         addresses: path.parse_each("addresses", &addresses, address_range)?,
         ports: Vec::new(),
         port_ranges: Vec::new(),
-        is_tcp: protocol == Some(EgressProtocol::Tcp),
+        protocol,
         via: via.map(|via| parse_via(&path.field("via"), &via, namespace)).transpose()?,
     };
     for (at, entry) in ports.iter().enumerate() {
@@ -65,6 +70,11 @@ fn parse_rule(path: &FieldPath, written: &Value, namespace: &Namespace) -> Resul
     }
     if hosts.is_empty() && addresses.is_empty() {
         return Err(path.error("needs hosts or addresses"));
+    }
+    if rule.is_udp() && !hosts.is_empty() {
+        return Err(path
+            .field("hosts")
+            .error("cannot be used with UDP, because a datagram names no host; list addresses"));
     }
     if !hosts.is_empty() && ports.is_empty() {
         return Err(path.missing("ports", "a rule with hosts needs them, as in ports: [443]"));

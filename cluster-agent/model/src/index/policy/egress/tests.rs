@@ -24,7 +24,11 @@ fn a_mistake_names_its_field_and_drops_all_rules_but_not_the_mode() {
             json!({"hosts": ["a.example"], "ports": [22, "8-9"], "via": via}),
             ".ports[1]: a range cannot be used with via",
         ),
-        (json!({"hosts": ["a.example"], "ports": [53], "protocol": "UDP"}), ".protocol: must be TCP"),
+        (json!({"hosts": ["a.example"], "ports": [53], "protocol": "SCTP"}), ".protocol: must be TCP"),
+        (
+            json!({"hosts": ["a.example"], "ports": [123], "protocol": "UDP"}),
+            ".hosts: cannot be used with UDP",
+        ),
         (json!({"hosts": ["a.example"], "ports": [443], "via": null}), ".via: has no value"),
         (
             json!({"hosts": ["a.example"], "ports": [443], "via": {"service": "a"}}),
@@ -98,4 +102,32 @@ fn a_namespace_narrows_the_ceiling_only_for_the_pods_that_it_selects() {
     };
     assert_eq!(allowed("shop", "cart"), [true, false, false]);
     assert_eq!([allowed("shop", "web"), allowed("ops", "cart")], [[true, true, false]; 2]);
+}
+
+#[test]
+fn an_invalid_strict_lists_every_check_and_another_mistake_adds_none() {
+    for (spec, expected, errors) in [
+        (json!({"strict": ["PrivateUDP"], "rules": []}), &[StrictCheck::PrivateUdp][..], 0),
+        (json!({"strict": ["PrivateUdp"], "rules": []}), &StrictCheck::ALL[..], 1),
+        (json!({"strict": true, "rules": []}), &StrictCheck::ALL[..], 1),
+        (json!({"rules": [{}]}), &[][..], 1),
+    ] {
+        let (_, policy) = reduce("shop", &spec);
+        assert_eq!((&policy.strict[..], policy.errors.len()), (expected, errors), "{spec}");
+    }
+}
+
+#[test]
+fn a_policy_holds_256_udp_destinations() {
+    let errors = |count: usize| {
+        let addresses = Vec::from_iter((0..count).map(|at| format!("192.0.2.{at}/32")));
+        reduce(
+            "shop",
+            &json!({"rules": [{"addresses": addresses, "ports": [123, "8-9"], "protocol": "UDP"}]}),
+        )
+        .1
+        .errors
+    };
+    assert_eq!(errors(128), [""; 0]);
+    assert!(errors(129)[0].starts_with("spec.rules: has more than 256 pairs"));
 }

@@ -11,9 +11,11 @@ use sealane_tests::clusters::layout::HUB;
 use sealane_tests::clusters::{Environment, PodNetwork, export};
 use sealane_tests::outside::{OutsideClient, OutsideReply, policy};
 use serde_json::{Value, json};
+use std::net::{IpAddr, UdpSocket};
 
 /// Each pod is named after its mode.
 const MODES: [&str; 2] = ["sidecar", "node"];
+const ALLOWED_UDP_PORT: u16 = 123;
 
 fn selector() -> Value {
     json!({"matchExpressions": [{"key": "app", "operator": "In", "values": MODES}]})
@@ -31,8 +33,15 @@ pub(super) async fn rules_and_exits(
     roots: &str,
 ) -> Result<()> {
     environment.apply("east", &policy::manifest(&selector().to_string())).await?;
+    let udp = json!({"addresses": [format!("{HUB}/32")], "ports": [ALLOWED_UDP_PORT], "protocol": "UDP"});
+    let strict =
+        json!({"podSelector": selector(), "strict": ["ServiceEndpoints", "PrivateUDP"], "rules": [udp]});
+    environment.apply("east", &object("EgressPolicy", "strict", &strict)).await?;
     environment
-        .kubectl("east", &["wait", "-nshop", "--for=condition=Accepted", "egresspolicy/listed"])
+        .kubectl(
+            "east",
+            &["wait", "-nshop", "--for=condition=Accepted", "egresspolicy/listed", "egresspolicy/strict"],
+        )
         .await?;
     let objects = MODES.into_iter().flat_map(|mode| with_account(caller(mode, mode)));
     deploy_in(environment, "east", None, objects.collect()).await?;
@@ -49,6 +58,7 @@ pub(super) async fn rules_and_exits(
     unselected
         .within(|| OutsideClient::udp((HUB, 443).into(), b"QUIC"))
         .context("UDP of an older sidecar")?;
+    strict_checks(environment, client, &pods, &unselected).await.context("strict")?;
     exits(environment, client, roots, &pods).await.context("exits")?;
     let agents =
         async |args: &[&str]| environment.kubectl("east", &[&["-nsealane-system"], args].concat()).await;
@@ -68,6 +78,73 @@ fn check_rules(client: &OutsideClient) -> Result<()> {
         .context("a name whose address changes with each query")?;
     ensure!(OutsideClient::udp((HUB, 443).into(), b"QUIC").is_err(), "UDP leaves the cluster");
     Ok(())
+}
+
+/// Private UDP and a Service with an outside endpoint are refused and reported, but not for the pod that no policy selects.
+async fn strict_checks(
+    environment: &Environment,
+    client: &OutsideClient,
+    pods: &[PodNetwork],
+    unselected: &PodNetwork,
+) -> Result<()> {
+    let host = unselected.within(|| client.resolve("other"))?;
+    let metadata =
+        json!({"name": "legacy", "namespace": "shop", "labels": {"kubernetes.io/service-name": "legacy"}});
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 443}]}});
+    let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4",
+        "ports": [{"name": "", "port": 443}], "endpoints": [{"addresses": [host]}]});
+    environment.apply("east", &format!("{service}\n{slice}")).await?;
+    let cluster_ip: IpAddr = environment
+        .kubectl("east", &["get", "-nshop", "service/legacy", "-ojsonpath={.spec.clusterIP}"])
+        .await?
+        .trim()
+        .parse()?;
+    let is_reached = async || Ok(unselected.within(|| client.https_at(cluster_ip, "other"))?.server == host);
+    until_true("the Service leads to the outside host", POD_START_TIMEOUT, is_reached).await?;
+    let node = environment.plans().next().context("no cluster")?.first().address();
+    for (pod, mode) in pods.iter().zip(MODES) {
+        let is_sent =
+            |to: (_, u16)| pod.within(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"x", to).is_ok()));
+        ensure!(
+            is_sent((HUB, ALLOWED_UDP_PORT))? && is_sent((node, 8125))?,
+            "{mode}: allowed UDP is rejected"
+        );
+        ensure!(!is_sent((HUB, 8443))?, "{mode}: private UDP leaves the cluster");
+        ensure!(
+            pod.within(|| client.https_at(cluster_ip, "other")).is_err(),
+            "{mode}: the outside endpoint is reached"
+        );
+    }
+    let is_reported = async || {
+        let stat: Value =
+            serde_json::from_str(&environment.sealane("east", &["stat", "--by=host", "-ojson"]).await?)?;
+        let rows = stat["egress"]["rows"].as_array().context("no rows")?;
+        for mode in MODES {
+            let verdicts = |host: String, port: u16| {
+                let matching = rows.iter().filter(|row| {
+                    row["from_workload"] == format!("shop/{mode}")
+                        && row["host"] == host
+                        && row["port"] == port
+                });
+                Vec::from_iter(
+                    matching.map(|row| format!("{} {}", row["protocol"], row["verdict"]).replace('"', "")),
+                )
+            };
+            let found = [
+                (HUB.to_string(), ALLOWED_UDP_PORT),
+                (HUB.to_string(), 8443),
+                (host.to_string(), 443),
+                (node.to_string(), 8125),
+            ];
+            let found = found.map(|(host, port)| verdicts(host, port).join(","));
+            ensure!(
+                found == ["UDP allowed", "UDP refused", "TCP refused", ""],
+                "{mode}: {found:?} in {stat}"
+            );
+        }
+        Ok(true)
+    };
+    until_true("stat lists the datagrams and the endpoint", POD_START_TIMEOUT, is_reported).await.map(drop)
 }
 
 /// Both clusters have the exits. The hosts see which node a connection comes from.
