@@ -49,7 +49,7 @@ pub(crate) struct Resolver {
     mark: Option<u32>,
     cache: DnsCache,
     known: Arc<KnownAddresses>,
-    /// Whether the proxy has seen a response to one of the pod's own queries.
+    /// Whether the pod's queries over UDP are captured. Those over TCP are captured in every meshed pod, but are only a few of all.
     has_captured: AtomicBool,
 }
 

@@ -64,6 +64,7 @@ pub(super) async fn serve(resolver: Arc<Resolver>, socket: UdpSocket, nameserver
             let forward = async {
                 let response =
                     timeout(FORWARD_TIMEOUT, forward_udp(nameserver, resolver.mark, &query)).await??;
+                resolver.has_captured.store(true, Ordering::Relaxed);
                 learn(&resolver, &response);
                 socket.send_to(&response, from).await
             };
@@ -114,7 +115,6 @@ pub(crate) async fn forward_tcp(
 
 fn learn(resolver: &Resolver, response: &[u8]) {
     if let Some(response) = DnsResponse::decode(response) {
-        resolver.has_captured.store(true, Ordering::Relaxed);
         resolver.known.observe(&response);
     }
 }

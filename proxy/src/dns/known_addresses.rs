@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// The maximum number of pairs of an address and a name.
 pub(super) const MAX_PAIRS: usize = 8192;
 pub(super) const MAX_NAMES_PER_ADDRESS: usize = 32;
-/// The maximum number of addresses that replace a failed lookup. A response has no more.
+/// The maximum number of addresses that replace a failed lookup.
 const MAX_ADDRESSES_PER_NAME: usize = 64;
 /// How long an address is kept after its last answer or use.
 pub(super) const IDLE_TTL: Duration = Duration::from_secs(24 * 3600);

@@ -6,8 +6,8 @@ use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-/// The maximum number of addresses that are read from one response.
-const MAX_ADDRESSES: usize = 64;
+/// The maximum number of addresses that are read from one response. It leaves most of a sidecar's cache to other names.
+const MAX_ADDRESSES: usize = 1_024;
 /// The maximum number of CNAME targets that [`DnsResponse::cnames`] returns. A chain may be a loop.
 const MAX_CNAMES: usize = 8;
 

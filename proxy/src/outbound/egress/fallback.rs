@@ -100,7 +100,7 @@ pub(super) async fn addresses(
         Some(name) if has_address(context, &name, dialled.ip()).await => {
             (vec![name.clone()], matches!(source, FallbackName::Checked(_)).then_some(name))
         }
-        _ => (context.resolver.pod_names_of(dialled.ip()), None),
+        _ => (possible_names(context, dialled), None),
     };
     let mut allowed = Vec::new();
     let others = common_addresses(context, &names).await.into_iter().filter(|it| *it != dialled.ip());
@@ -114,6 +114,16 @@ pub(super) async fn addresses(
         }
     }
     allowed
+}
+
+/// The names that a client without a claim may have meant. If only rules for hosts allow the connection, it is one of those hosts.
+fn possible_names(context: &ProxyContext, dialled: SocketAddr) -> Vec<HostName> {
+    let (names, snapshot) = (context.resolver.pod_names_of(dialled.ip()), context.current.load());
+    let is_needed = |name: &&HostName| {
+        !snapshot.egress.allows_address(dialled) && snapshot.egress.is_tcp_host(name, dialled.port())
+    };
+    let listed: Vec<_> = names.iter().filter(is_needed).cloned().collect();
+    if listed.is_empty() { names } else { listed }
 }
 
 /// The addresses that all these names have. The client may have meant any of them, such as one replica of a database.

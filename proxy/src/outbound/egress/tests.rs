@@ -305,6 +305,15 @@ async fn a_fallback_address_belongs_to_the_name_that_led_to_the_dialled_one() {
 }
 
 #[tokio::test]
+async fn a_lookup_of_a_forbidden_name_does_not_remove_the_fallback_of_a_tcp_host() {
+    let pod = Pod::new(nameserver().await, table(vec![host_rule("two.test", true)]), true);
+    let dialled = pod.resolve("two.test", 443).await;
+    pod.resolve("replica.test", 443).await;
+    let others = fallback::addresses(&pod.context, dialled, FallbackName::Checked(None)).await;
+    assert_eq!(others, [SocketAddr::new(ip(3), 443)]);
+}
+
+#[tokio::test]
 async fn a_wildcard_of_the_ceiling_does_not_hide_the_target_of_an_alias() {
     let policy = |is_ceiling, host| EgressPolicy {
         name: format!("shop/{is_ceiling}"),
