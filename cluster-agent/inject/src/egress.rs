@@ -11,8 +11,6 @@ use serde_json::{Value, json};
 
 /// The flag of both `sealane capture` and the sidecar.
 pub(super) const CAPTURE_DNS_FLAG: &str = "--capture-dns";
-/// The most node addresses that stay reachable if private UDP is rejected. Each is an argument and an nftables rule.
-const MAX_NODE_ADDRESSES: usize = 256;
 
 /// The capture of a pod that an EgressPolicy selects. Its DNS queries pass through its proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +22,7 @@ pub struct EgressCapturePlan {
 /// The exceptions from the reject of UDP.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UdpRejectPlan {
-    /// The ranges of the cluster's Services and pods. If private addresses are rejected, also the addresses of its nodes.
+    /// The ranges of the cluster's Services and pods. If private addresses are rejected, also those of its nodes.
     pub cluster_ranges: Vec<Cidr>,
     /// What the policies allow.
     pub allowlist: UdpAllowlist,
@@ -48,9 +46,7 @@ impl EgressCapturePlan {
                     .and_then(|name| index.nodes.get(name))
                     .into_iter()
                     .flat_map(|node| &node.all_addresses);
-                ranges.extend(
-                    own.copied().chain(index.node_addresses().take(MAX_NODE_ADDRESSES)).map(Cidr::from),
-                );
+                ranges.extend(own.copied().map(Cidr::from).chain(index.node_ranges()));
             }
             UdpRejectPlan { cluster_ranges: cidr::merge(ranges), allowlist }
         });

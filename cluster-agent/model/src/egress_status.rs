@@ -8,11 +8,16 @@ use crate::proxy_config::{ProxyStatus, SharedProxyConfig};
 use crate::truncated_list::TruncatedList;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::labels::{EXCLUDE_CIDRS_ANNOTATION, EXCLUDE_PORTS_ANNOTATION};
-use sealane_core::name::PodKey;
+use sealane_core::model::service::Protocol;
+use sealane_core::name::{PodKey, ServiceKey};
+use sealane_core::net::resolv_conf::DNS_PORT;
 use sealane_proto::hello::FEATURE_EGRESS;
 use sealane_route::access::PolicyMode;
-use sealane_route::egress::{MAX_UDP_DESTINATIONS, StrictCheck, Via};
+use sealane_route::egress::{EgressRule, MAX_UDP_DESTINATIONS, StrictCheck, Via};
+use std::cell::{LazyCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// Why a policy does not restrict all outside traffic of a pod that it selects.
@@ -119,11 +124,15 @@ pub fn egress_statuses(
     proxies: &ProxyEgressGaps,
     config: &SharedProxyConfig,
 ) -> BTreeMap<PolicyKey, PolicyStatus> {
-    let mut statuses = BTreeMap::new();
+    let (mut statuses, udp_rules) = (BTreeMap::new(), RefCell::default());
+    let udp_endpoints = LazyCell::new(|| index.outside_endpoints(Protocol::Udp));
     for (key, policy) in &index.egress_policies {
-        let check = PolicyCheck { index, key, policy };
+        let check = PolicyCheck { index, key, policy, udp_rules: &udp_rules };
         let mut status = PolicyStatus::new(format!("EgressPolicy {key}"), policy.generation);
         check.validity(&mut status);
+        if policy.refuses_endpoints() {
+            check.udp_endpoints(&mut status, &udp_endpoints);
+        }
         check.enforcement(&mut status, check.gaps(proxies).as_ref());
         check.exits(&mut status, config);
         statuses.insert(key.clone(), status);
@@ -135,6 +144,15 @@ struct PolicyCheck<'a> {
     index: &'a ClusterIndex,
     key: &'a PolicyKey,
     policy: &'a IndexedEgressPolicy,
+    /// A cache, because many pods have the same policies.
+    udp_rules: &'a RefCell<BTreeMap<Vec<PolicyKey>, UdpRules>>,
+}
+
+/// What the capture rules of a pod need for the policies that select it.
+#[derive(Clone, Copy)]
+struct UdpRules {
+    fingerprint: Option<NonZeroU64>,
+    is_truncated: bool,
 }
 
 impl PolicyCheck<'_> {
@@ -177,10 +195,19 @@ impl PolicyCheck<'_> {
 
     /// Compares the pod's UDP rules with its policies. Only a sidecar's rules can be outdated, because they never change.
     fn udp_gap(&self, name: &PodKey, pod: &PodInfo) -> Option<EnforcementGap> {
-        let (allowlist, is_truncated) = self.index.udp_allowlist_of(&name.namespace, &pod.labels);
+        let policies = self
+            .index
+            .egress_policies_of(&name.namespace, &pod.labels)
+            .into_iter()
+            .map(|(key, _)| key.clone());
+        let UdpRules { fingerprint, is_truncated } =
+            *self.udp_rules.borrow_mut().entry(policies.collect()).or_insert_with(|| {
+                let (allowlist, is_truncated) = self.index.udp_allowlist_of(&name.namespace, &pod.labels);
+                UdpRules { fingerprint: udp_fingerprint(&allowlist), is_truncated }
+            });
         if pod.mesh.injected && !pod.mesh.rejects_udp {
             Some(EnforcementGap::UdpNotRejected)
-        } else if pod.mesh.injected && pod.mesh.udp_fingerprint != udp_fingerprint(&allowlist) {
+        } else if pod.mesh.injected && pod.mesh.udp_fingerprint != fingerprint {
             Some(EnforcementGap::UdpRulesOutdated)
         } else {
             is_truncated.then_some(EnforcementGap::TooManyUdpRules)
@@ -209,6 +236,35 @@ impl PolicyCheck<'_> {
             (is_widened, EnforcementGap::TooManyLabels),
         ];
         gaps.into_iter().filter_map(|(is_open, gap)| is_open.then_some(gap))
+    }
+
+    /// The capture rules see only a datagram's cluster IP, so they cannot refuse an endpoint. No policy restricts DNS.
+    fn udp_endpoints(
+        &self,
+        status: &mut PolicyStatus,
+        endpoints: &BTreeMap<&ServiceKey, BTreeSet<SocketAddr>>,
+    ) {
+        let allowed = Vec::from_iter(self.policy.rules.iter().flat_map(EgressRule::udp_destinations));
+        let is_forbidden =
+            |to: &SocketAddr| to.port() != DNS_PORT && !allowed.iter().any(|it| it.contains(*to));
+        let mut open = endpoints
+            .iter()
+            .filter(|(_, all)| all.iter().any(is_forbidden))
+            .map(|(service, _)| service)
+            .peekable();
+        if open.peek().is_some() {
+            let services = TruncatedList::from_iter(open);
+            let message = format!(
+                "these Services forward UDP to outside endpoints, which no proxy can refuse: {services}. Delete them, or allow their \
+                 endpoints in a UDP rule of this policy"
+            );
+            status.report(
+                "spec.strict",
+                ReportReason::UdpServiceEndpoints,
+                ReportEffect::NotEnforced,
+                message,
+            );
+        }
     }
 
     fn validity(&self, status: &mut PolicyStatus) {
@@ -247,12 +303,15 @@ impl PolicyCheck<'_> {
             }
         }
         let lenient = StrictCheck::ALL.into_iter().filter(|check| !self.policy.strict.contains(check));
-        let message = match Vec::from_iter(lenient.map(StrictCheck::as_str)).join(" and ") {
-            lenient if lenient.is_empty() => "it applies to all of its pods".to_owned(),
-            lenient => format!(
-                "it applies to all of its pods, and only reports {lenient}, which spec.strict does not list"
-            ),
-        };
+        let lenient = Vec::from_iter(lenient.map(StrictCheck::as_str)).join(" and ");
+        let mut message = "it applies to all of its pods".to_owned();
+        // Only a manifest cluster has announced pods. Its capture rules are the operator's, and the agent cannot read them.
+        if !self.index.announced_pods().is_empty() {
+            message.push_str(", as far as their machines' rules redirect TCP and reject UDP");
+        }
+        if !lenient.is_empty() {
+            message.push_str(&format!(". It only reports {lenient}, which spec.strict does not list"));
+        }
         status.derive_condition(ConditionType::Enforced, &message);
     }
 

@@ -13,12 +13,14 @@ use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::{FEATURE_CLUSTER_ADDRESSES, has_feature};
 use sealane_runtime::watch_ext;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The minimum interval between two computations.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
+/// A computation holds the index's lock, and may visit every endpoint. So the pause after it is this many times as long.
+const PAUSE_FACTOR: u32 = 20;
 /// The rate limit of updates for each sidecar. Every update has the whole list, so a long list is sent less often.
 const MAX_BYTES_PER_SECOND: u32 = 1024;
 
@@ -62,13 +64,14 @@ impl AddressPublisher {
         loop {
             self.address_changes.mark_unchanged();
             self.service_cidrs.mark_unchanged();
+            let began = Instant::now();
             let addresses = self.compute();
+            let pause = MIN_UPDATE_INTERVAL.max(began.elapsed() * PAUSE_FACTOR);
             let bytes = u32::try_from(addresses.complete.encoded_len()).unwrap_or(u32::MAX);
             let is_changed = published.borrow().as_ref() != Some(&addresses);
             watch_ext::send_if_changed(&published, Some(addresses));
             let sent = if is_changed { bytes } else { 0 };
-            tokio::time::sleep(MIN_UPDATE_INTERVAL.max(Duration::from_secs(1) * sent / MAX_BYTES_PER_SECOND))
-                .await;
+            tokio::time::sleep(pause.max(Duration::from_secs(1) * sent / MAX_BYTES_PER_SECOND)).await;
             tokio::select! {
                 Ok(()) = self.address_changes.changed() => {}
                 Ok(()) = self.service_cidrs.changed() => {}

@@ -3,7 +3,7 @@
 //! It is part of the saved configuration, so it also holds while the agent is unreachable, and after a restart.
 
 use sealane_core::net::cidr::Cidr;
-use sealane_route::egress::EgressTable;
+use sealane_route::egress::{EgressTable, StrictCheck};
 use std::net::{IpAddr, SocketAddr};
 
 /// The addresses of the proxy's own cluster. They cover no outside host, but may lack the cluster's newest addresses.
@@ -16,8 +16,12 @@ pub(crate) struct ClusterAddresses {
     pub(super) single: AddressList,
     /// The node ports, host ports, external IPs and load balancers: each of the ports at each of the addresses.
     pub(super) mapped_ports: Vec<(AddressList, Vec<u16>)>,
+    /// Those of the Services with outside endpoints.
+    pub(super) outside_mapped_ports: Vec<(AddressList, Vec<u16>)>,
     /// The endpoints that are no pods, each with the cluster IP of its Service.
     pub(super) outside_endpoints: Vec<(IpAddr, SocketAddr)>,
+    /// Whether that list lacks some.
+    pub(super) has_more_outside_endpoints: bool,
 }
 
 /// Concatenated addresses.
@@ -50,15 +54,22 @@ impl ClusterAddresses {
     /// Whether a connection is known to reach only pods, or endpoints that the policies allow. This scans all addresses, so call it
     /// only after a failed lookup.
     pub(crate) fn needs_no_rule(&self, to: SocketAddr, egress: &EgressTable) -> bool {
-        let is_mapped =
-            || self.mapped_ports.iter().any(|(at, ports)| ports.contains(&to.port()) && at.contains(to.ip()));
+        let outside =
+            self.outside_mapped_ports.iter().filter(|_| !egress.is_strict(StrictCheck::ServiceEndpoints));
+        let is_mapped = || {
+            self.mapped_ports
+                .iter()
+                .chain(outside)
+                .any(|(at, ports)| ports.contains(&to.port()) && at.contains(to.ip()))
+        };
         (self.is_in_ranges(to.ip()) || self.single.contains(to.ip()) || is_mapped())
             && !self.has_refused_endpoint(to.ip(), egress)
     }
 
-    /// Whether the policies refuse an endpoint of the Service with this cluster IP.
+    /// Whether the policies may refuse an endpoint of the Service with this cluster IP.
     pub(crate) fn has_refused_endpoint(&self, cluster_ip: IpAddr, egress: &EgressTable) -> bool {
         let mut endpoints = self.outside_endpoints.iter().filter(|(service, _)| *service == cluster_ip);
-        endpoints.any(|(_, endpoint)| egress.decide_endpoint(*endpoint).refusal().is_some())
+        self.has_more_outside_endpoints && egress.is_strict(StrictCheck::ServiceEndpoints)
+            || endpoints.any(|(_, endpoint)| egress.decide_endpoint(*endpoint).refusal().is_some())
     }
 }

@@ -16,6 +16,7 @@ use crate::outbound;
 use crate::outbound::lookup::{LookupError, look_up, look_up_with_imports};
 use crate::outbound::passthrough::{self, UnroutedReason};
 use crate::telemetry::reject_reason::RejectReason;
+use sealane_route::egress::StrictCheck;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -213,7 +214,10 @@ async fn mapped_target(
     let snapshot = context.current.load();
     let is_routed = match snapshot.local.get(&target.ip()).map(Arc::as_ref) {
         Some(LocalDestination::Service(service)) => {
-            service.is_meshed || service.has_outside_endpoints && snapshot.egress.policies().next().is_some()
+            // kube-proxy may know endpoints that the agent has left out, so a strict pod never relies on it.
+            service.is_meshed
+                || snapshot.egress.is_strict(StrictCheck::ServiceEndpoints)
+                || service.has_outside_endpoints && snapshot.egress.policies().next().is_some()
         }
         Some(LocalDestination::Pod(pod)) => !pod.direct_ports.contains(&target.port()),
         Some(LocalDestination::Invalid) => true,

@@ -17,10 +17,22 @@ pub const MAX_LOOKUP_RANGES: usize = 16;
 /// At most [`MAX_LOOKUP_RANGES`] sorted CIDRs that cover a set of addresses. `next_address` returns the lowest one above a
 /// bound. Visits one address per block.
 pub(crate) fn covering_ranges(next_address: impl Fn(Bound<IpAddr>) -> Option<IpAddr>) -> Vec<Cidr> {
+    covering_blocks(next_address, 16)
+}
+
+/// Like [`covering_ranges`], with IPv4 prefixes of up to `max_v4_bits`.
+pub(super) fn covering_blocks(
+    next_address: impl Fn(Bound<IpAddr>) -> Option<IpAddr>,
+    max_v4_bits: u32,
+) -> Vec<Cidr> {
     let blocks =
         |v4_bits| occupied_blocks(&next_address, v4_bits).take(MAX_LOOKUP_RANGES + 1).collect::<Vec<_>>();
     cidr::merge(
-        (0..=16).rev().map(blocks).find(|blocks| blocks.len() <= MAX_LOOKUP_RANGES).unwrap_or_default(),
+        (0..=max_v4_bits)
+            .rev()
+            .map(blocks)
+            .find(|blocks| blocks.len() <= MAX_LOOKUP_RANGES)
+            .unwrap_or_default(),
     )
 }
 

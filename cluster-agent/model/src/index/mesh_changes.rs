@@ -142,12 +142,12 @@ impl ClusterIndex {
         }
     }
 
-    /// Marks the Services without a selector that list an address of a pod, with whatever reference.
+    /// Marks the Services without a selector that list an address of a pod, also under a reference to another pod.
     fn mark_selectorless_services(&self, key: &PodKey, changes: &mut MeshChanges) {
         let Some(pod) = self.pods.get(key) else { return };
         for service in &self.selectorless {
             let mut endpoints = self.slices_of(service).flat_map(|(_, slice)| &slice.endpoints);
-            if endpoints.any(|endpoint| pod.ips.contains(&endpoint.address)) {
+            if endpoints.any(|endpoint| endpoint.pod.is_some() && pod.ips.contains(&endpoint.address)) {
                 self.mark_cluster_ips([service], changes);
             }
         }

@@ -3,7 +3,7 @@
 //! Invariant: a port is mapped only if a pod's call to it reaches the same endpoints as a call to its target. Calls to other
 //! ports are left to kube-proxy.
 
-use super::lookup_ranges::{MAX_LOOKUP_RANGES, occupied_blocks};
+use super::lookup_ranges::{MAX_LOOKUP_RANGES, covering_blocks, occupied_blocks};
 use super::{ClusterIndex, IndexedObjectKey, ReverseMap, link, non_empty, unlink};
 use k8s_openapi::api::core::v1 as core_v1;
 use sealane_core::intern::ArcStr;
@@ -102,6 +102,13 @@ impl HostPort {
     }
 }
 
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_private(),
+        IpAddr::V6(address) => address.is_unique_local(),
+    }
+}
+
 /// The objects that take part in port mappings.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct PortMappingIndex {
@@ -193,10 +200,7 @@ impl ClusterIndex {
             )
         }
         let (private, public): (Vec<_>, Vec<_>) =
-            blocks(&self.port_mappings.nodes_at).partition(|block| match block.network() {
-                IpAddr::V4(address) => address.is_private(),
-                IpAddr::V6(address) => address.is_unique_local(),
-            });
+            blocks(&self.port_mappings.nodes_at).partition(|block| is_private(block.network()));
         let all = private.into_iter().chain(blocks(&self.port_mappings.services_at)).chain(public);
         cidr::merge(all.take(MAX_LOOKUP_RANGES))
     }
@@ -207,26 +211,35 @@ impl ClusterIndex {
         self.port_mappings.nodes_at.contains_key(&address)
     }
 
-    /// The addresses of all nodes, in ascending order.
-    pub fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.port_mappings.nodes_at.keys().copied()
+    /// The smallest CIDRs that cover the private addresses of all nodes. Public ones are too scattered for a short list.
+    #[must_use]
+    pub fn node_ranges(&self) -> Vec<Cidr> {
+        let next = |after| {
+            self.port_mappings
+                .nodes_at
+                .range((after, Bound::Unbounded))
+                .map(|(at, _)| *at)
+                .find(|at| is_private(*at))
+        };
+        covering_blocks(next, 32)
     }
 
-    /// The mapped ports of pods and of the Services that `is_listed`, grouped by the addresses that have them.
+    /// The mapped ports whose Service `is_listed`, grouped by the addresses that have them. A host port has no Service.
     pub(super) fn mapped_ports(
         &self,
-        is_listed: impl Fn(&ServiceKey) -> bool,
+        is_listed: impl Fn(Option<&ServiceKey>) -> bool,
     ) -> BTreeMap<Vec<IpAddr>, BTreeSet<u16>> {
-        let PortMappingIndex { services_at, by_node_port, pods_on, .. } = &self.port_mappings;
+        let PortMappingIndex { nodes_at, services_at, by_node_port, pods_on } = &self.port_mappings;
         let mut by_port = BTreeMap::<u16, BTreeSet<IpAddr>>::new();
         for (address, keys) in services_at {
-            let services = keys.iter().filter(|key| is_listed(key)).filter_map(|key| self.services.get(key));
+            let services =
+                keys.iter().filter(|key| is_listed(Some(key))).filter_map(|key| self.services.get(key));
             for port in services.flat_map(|it| &it.facts.ports).filter(|port| port.protocol == Protocol::Tcp)
             {
                 by_port.entry(port.port).or_default().insert(*address);
             }
         }
-        for (node, keys) in pods_on {
+        for (node, keys) in pods_on.iter().filter(|_| is_listed(None)) {
             let Some(node) = self.nodes.get(node.as_str()) else { continue };
             for host in keys.iter().filter_map(|key| self.pods.get(key)).flat_map(|pod| &pod.host_ports) {
                 let addresses = node.all_addresses.iter().filter(|address| host.listens_at(**address));
@@ -234,8 +247,9 @@ impl ClusterIndex {
             }
         }
         let node_ports =
-            by_node_port.iter().filter(|(_, keys)| keys.iter().all(&is_listed)).map(|(port, _)| *port);
-        let mut groups = BTreeMap::from([(self.node_addresses().collect(), BTreeSet::from_iter(node_ports))]);
+            by_node_port.iter().filter(|(_, keys)| is_listed(keys.first())).map(|(port, _)| *port);
+        let mut groups =
+            BTreeMap::from([(nodes_at.keys().copied().collect(), BTreeSet::from_iter(node_ports))]);
         for (port, addresses) in by_port {
             groups.entry(Vec::from_iter(addresses)).or_default().insert(port);
         }

@@ -180,6 +180,12 @@ pub(super) fn cluster_addresses(message: wire::ClusterAddresses) -> Result<Clust
     Ok(ClusterAddresses {
         import_ranges: ranges(&message.import_ranges, "import_ranges")?,
         ranges: ranges(&message.ranges, "ranges")?,
+        outside_mapped_ports: message
+            .outside_mapped_ports
+            .into_iter()
+            .map(mapped)
+            .collect::<Result<_, InvalidMessage>>()?,
+        has_more_outside_endpoints: message.has_more_outside_endpoints,
         single: address_list(message.ipv4, message.ipv6)?,
         mapped_ports: message.mapped_ports.into_iter().map(mapped).collect::<Result<_, InvalidMessage>>()?,
         outside_endpoints: message

@@ -64,7 +64,10 @@ pub(crate) async fn record(context: &ProxyContext, to: SocketAddr, result: Datag
     let verdict = snapshot.egress.decide_datagram(to);
     let call = |verdict| OutsideCall::unnamed(to, ClaimSource::Datagram, verdict);
     let call = match (result, verdict) {
-        (DatagramResult::Passed, AddressVerdict::Refused(denial)) => call(AddressVerdict::Audited(denial)),
+        (DatagramResult::Passed, AddressVerdict::Refused(denial)) => OutsideCall {
+            denied_by: format!("{denial} with current capture rules"),
+            ..call(AddressVerdict::Audited(denial))
+        },
         (DatagramResult::Passed, _) | (DatagramResult::Rejected, AddressVerdict::Refused(_)) => call(verdict),
         (DatagramResult::Rejected, _) => OutsideCall {
             verdict: EgressVerdict::Refused,

@@ -200,7 +200,10 @@ impl OutboundRecorder {
             .filter(|_| matches!(error.kind(), ProxyErrorKind::Timeout | ProxyErrorKind::InvalidRoute));
         let of_route =
             rule.map(|(matcher, _)| error.clone().caused_by(matcher.routes().kind.as_str(), &edge.route));
-        client.context.connections.request_failed(edge, of_route.as_ref().unwrap_or(error));
+        // A refusal by EgressPolicies is reported with the outside host. It would look like one by the service's AccessPolicies.
+        if selector.refused_endpoint().is_none() {
+            client.context.connections.request_failed(edge, of_route.as_ref().unwrap_or(error));
+        }
         if let Some(detail) = &mut self.detail {
             error.details().clone_into(&mut detail.reason);
         }

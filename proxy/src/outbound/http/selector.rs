@@ -29,7 +29,7 @@ use sealane_http::{
 };
 use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use tokio::sync::Semaphore;
@@ -265,11 +265,14 @@ impl<'a> ServiceSelector<'a> {
         self.tried_pods.extend(pods.into_iter().flatten());
     }
 
+    /// The first endpoint, if the pod's EgressPolicies refuse all of them.
+    pub(super) fn refused_endpoint(&self) -> Option<SocketAddr> {
+        service_endpoint::first_if_all_refused(self.port.as_ref()?).filter(|_| self.client.test.is_none())
+    }
+
     /// The error for a request that no endpoint is left for.
     fn unavailable(&mut self, port: &OutboundPort) -> ProxyError {
-        if let Some(endpoint) =
-            service_endpoint::first_if_all_refused(port).filter(|_| self.client.test.is_none())
-        {
+        if let Some(endpoint) = self.refused_endpoint() {
             let HttpClient { context, from, .. } = self.client;
             let connection =
                 context.connections.begin(TrafficDirection::Outbound, Some(self.service()), *from);

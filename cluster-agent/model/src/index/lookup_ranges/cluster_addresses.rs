@@ -40,14 +40,17 @@ impl ClusterIndex {
         let pods = uncovered(&ranges, |after| Some(*self.pods_at.range((after, Bound::Unbounded)).next()?.0));
         let [ipv4, ipv6] = concatenate(services.chain(pods).take(MAX_ADDRESSES));
         let (refusable, mut room) = (self.refusable_endpoints(), MAX_ADDRESSES);
-        let mapped_ports = self.mapped_ports(|key| !refusable.contains_key(key)).into_iter().filter_map(
-            |(addresses, ports)| {
+        let [mapped_ports, outside_mapped_ports] = [false, true].map(|is_outside| {
+            let groups = self
+                .mapped_ports(|service| service.is_some_and(|key| refusable.contains_key(key)) == is_outside);
+            let fitting = groups.into_iter().filter_map(|(addresses, ports)| {
                 room = room.checked_sub(addresses.len() + ports.len())?;
                 let [ipv4, ipv6] = concatenate(addresses);
                 Some(wire::MappedPorts { ipv4, ipv6, ports: ports.into_iter().map(u32::from).collect() })
-            },
-        );
-        let outside_endpoints = refusable.iter().flat_map(|(key, endpoints)| {
+            });
+            fitting.collect()
+        });
+        let mut outside_endpoints = refusable.iter().flat_map(|(key, endpoints)| {
             self.services.get(*key).into_iter().flat_map(|service| &service.cluster_ips).flat_map(
                 move |cluster_ip| {
                     endpoints.iter().filter(|it| it.is_ipv4() == cluster_ip.is_ipv4()).map(|endpoint| {
@@ -65,8 +68,10 @@ impl ClusterIndex {
             ranges: ranges.iter().map(ToString::to_string).collect(),
             ipv4,
             ipv6,
-            mapped_ports: mapped_ports.collect(),
-            outside_endpoints: outside_endpoints.take(MAX_OUTSIDE_ENDPOINTS).collect(),
+            mapped_ports,
+            outside_mapped_ports,
+            outside_endpoints: outside_endpoints.by_ref().take(MAX_OUTSIDE_ENDPOINTS).collect(),
+            has_more_outside_endpoints: outside_endpoints.next().is_some(),
         }
     }
 }

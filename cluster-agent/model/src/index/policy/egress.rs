@@ -90,6 +90,12 @@ impl IndexedEgressPolicy {
 }
 
 impl IndexedEgressPolicy {
+    /// Whether it is enforced, and lists the check `ServiceEndpoints`.
+    #[must_use]
+    pub fn refuses_endpoints(&self) -> bool {
+        self.mode == PolicyMode::Enforce && self.strict.contains(&StrictCheck::ServiceEndpoints)
+    }
+
     /// Whether it has a field that proxies without the feature `egress-v2` do not enforce.
     #[must_use]
     pub fn needs_egress_v2(&self) -> bool {

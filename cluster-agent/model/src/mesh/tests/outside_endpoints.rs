@@ -1,7 +1,15 @@
 //! What a sidecar learns about the endpoints that are no pods, and about mapped ports, with and without a lookup.
 
 use super::*;
+use crate::egress_status::{ProxyEgressGaps, egress_statuses};
 use crate::index::IndexedEgressPolicy;
+
+fn strict_policy(rules: Value) -> IndexedObject {
+    let object = json!({"metadata": {"namespace": "shop", "name": "out"}, "spec": {"strict": ["ServiceEndpoints"], "rules": rules}});
+    let (key, policy) =
+        IndexedEgressPolicy::reduce(from_value(object).unwrap(), &mut FieldErrors::new()).unwrap();
+    IndexedObject::EgressPolicy(key, policy)
+}
 
 #[test]
 fn only_the_address_of_a_pod_is_inside() {
@@ -40,7 +48,7 @@ fn only_the_address_of_a_pod_is_inside() {
 }
 
 #[test]
-fn a_strict_policy_adds_the_outside_endpoints_to_the_saved_addresses_and_removes_their_node_port() {
+fn a_strict_policy_adds_the_outside_endpoints_to_the_saved_addresses_and_marks_their_node_port() {
     let node = NodeInfo { all_addresses: vec![ip("10.9.0.1")], ..NodeInfo::default() };
     let mut index = cluster([
         IndexedObject::Node("n0".to_owned(), node),
@@ -53,16 +61,44 @@ fn a_strict_policy_adds_the_outside_endpoints_to_the_saved_addresses_and_removes
     ]);
     let saved = |index: &ClusterIndex| {
         let addresses = index.cluster_addresses(&[], &own().network);
-        (addresses.mapped_ports, addresses.outside_endpoints)
+        (addresses.mapped_ports, addresses.outside_mapped_ports, addresses.outside_endpoints)
     };
     let mapped = |ports| vec![wire::MappedPorts { ipv4: vec![10, 9, 0, 1], ipv6: Vec::new(), ports }];
-    assert_eq!(saved(&index), (mapped(vec![8126, 30_080]), Vec::new()));
+    assert_eq!(saved(&index), (mapped(vec![8126, 30_080]), Vec::new(), Vec::new()));
 
-    let object = json!({"metadata": {"namespace": "shop", "name": "out"}, "spec": {"strict": ["ServiceEndpoints"], "rules": []}});
-    let (key, policy) =
-        IndexedEgressPolicy::reduce(from_value(object).unwrap(), &mut FieldErrors::new()).unwrap();
-    put(&mut index, IndexedObject::EgressPolicy(key, policy));
+    put(&mut index, strict_policy(json!([])));
     let endpoint =
         wire::OutsideEndpoint { cluster_ip: vec![10, 96, 0, 1], address: vec![192, 0, 2, 4], port: 8080 };
-    assert_eq!(saved(&index), (mapped(vec![8126]), vec![endpoint]));
+    assert_eq!(saved(&index), (mapped(vec![8126]), mapped(vec![30_080]), vec![endpoint]));
+}
+
+#[test]
+fn a_strict_policy_reports_a_service_that_forwards_udp_to_a_forbidden_endpoint() {
+    let allowing = json!([{"addresses": ["192.0.2.0/24"], "protocol": "UDP"}]);
+    for (port, rules, is_reported) in [(443, json!([]), true), (53, json!([]), false), (443, allowing, false)]
+    {
+        let object = json!({"metadata": {"name": "web-1", "namespace": "shop", "labels": {SERVICE_LABEL: "web"}}, "addressType": "IPv4",
+            "ports": [{"name": "dns", "port": port, "protocol": "UDP"}], "endpoints": [{"addresses": ["192.0.2.4"]}]});
+        let (key, slice) =
+            SliceInfo::reduce(from_value(object).unwrap(), &mut FieldErrors::new()).unwrap().unwrap();
+        let index = cluster([service(|_| ()), IndexedObject::Slice(key, slice), strict_policy(rules)]);
+        let (_, status) =
+            egress_statuses(&index, &ProxyEgressGaps::default(), &Default::default()).pop_first().unwrap();
+        assert_eq!(status.conditions[1].reason.contains("UdpServiceEndpoints"), is_reported, "{port}");
+    }
+}
+
+#[test]
+fn the_ranges_of_nodes_are_exact_in_a_small_cluster_and_cover_a_large_one() {
+    let ranges = |count: usize| {
+        let nodes = (0..count).map(|at| {
+            let all_addresses = vec![
+                ip(&format!("10.9.{}.{}", at / 100, at % 100 * 2)),
+                ip(&format!("203.0.113.{}", at % 256)),
+            ];
+            IndexedObject::Node(format!("n{at}"), NodeInfo { all_addresses, ..NodeInfo::default() })
+        });
+        Vec::from_iter(cluster(nodes).node_ranges().iter().map(ToString::to_string))
+    };
+    assert_eq!([2, 800].map(ranges), [vec!["10.9.0.0/32", "10.9.0.2/32"], vec!["10.9.0.0/21"]]);
 }

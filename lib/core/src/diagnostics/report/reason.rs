@@ -154,6 +154,8 @@ reasons! {
     UdpNotRejected, condition(Enforced = False);
     /// The policies of selected pods allow more UDP destinations than their capture rules can have.
     TooManyUdpRules, condition(Enforced = False);
+    /// A Service forwards UDP to outside endpoints that a policy with the check `ServiceEndpoints` does not allow.
+    UdpServiceEndpoints, condition(Enforced = False);
     /// Selected pods ignore an EgressPolicy in audit mode, because an enforced one selects them too.
     Overridden, condition(Enforced = False);
 

@@ -53,7 +53,7 @@ impl AgentState {
             upserts: addresses.iter().map(answer).chain(peers).chain(imports).collect(),
             deletes: deletes.into_iter().map(key).chain(deleted_import).collect(),
             own_egress: self.own_egress.clone(),
-            cluster_addresses: self.cluster_addresses.clone().filter(|_| full),
+            cluster_addresses: self.cluster_addresses.clone(),
             mesh: Some(self.mesh.clone()),
             ..Default::default()
         }));

@@ -127,7 +127,7 @@ async fn a_flow_of_datagrams_is_reported_with_what_happened_to_it() {
         ("192.168.9.9:8443", Passed, Some("audited EgressPolicy shop/web with strict: [PrivateUDP]")),
         ("192.0.2.1:123", Passed, Some("allowed ")),
         ("192.0.2.1:124", Rejected, Some("refused EgressPolicy shop/web")),
-        ("192.0.2.1:124", Passed, Some("audited EgressPolicy shop/web")),
+        ("192.0.2.1:124", Passed, Some("audited EgressPolicy shop/web with current capture rules")),
         ("192.0.2.1:123", Rejected, Some("refused a UDP rule from the pod's start (replace the pod)")),
         ("224.0.0.251:5353", Passed, None),
         (&SERVICE.to_string(), Passed, None),
@@ -135,4 +135,17 @@ async fn a_flow_of_datagrams_is_reported_with_what_happened_to_it() {
         datagrams::record(&mesh.caller.context, to.parse().unwrap(), result).await;
         assert_eq!(rows(&mesh), Vec::from_iter(expected.map(|row| format!("{to}/UDP {row}"))));
     }
+}
+
+#[tokio::test]
+async fn a_strict_pod_does_not_leave_a_node_port_to_kube_proxy() {
+    let mesh = Mesh::with(|mesh| mesh.port_mapping_ranges.push("127.201.0.0/16".to_owned())).await;
+    let node = app_at([127, 201, 0, 1].into(), "kube-proxy").await;
+    let (target_address, target_port) = (field::address_bytes(CLUSTER_IP), SERVICE.port().into());
+    let ports = vec![wire::PortMapping { port: node.port().into(), target_address, target_port }];
+    mesh.agent.answer(node.ip(), Kind::PortMappings(wire::PortMappings { ports }));
+    mesh.set_endpoints(vec![plaintext(greeting_app("pod").await)]);
+    assert_eq!(mesh.caller.call(node).await.as_deref(), Ok("kube-proxy"));
+    mesh.agent.set_egress_policy(&mesh.caller, policy(&[])).await;
+    assert_eq!(mesh.caller.call(node).await.as_deref(), Ok("pod"));
 }
