@@ -511,6 +511,17 @@ const IGNORED_CORE_KINDS: [&str; 10] = [
 /// The kinds of Gateway API that the agent ignores, although their names are similar to ones that it reads.
 const IGNORED_GATEWAY_KINDS: [&str; 2] = ["UDPRoute", "BackendLBPolicy"];
 
+/// The error for a misspelled `apiVersion` or `kind`. `None` for another project's API group, although the agent
+/// rejects a manifest with an AccessPolicy or a ServiceExport of such a group.
+pub(super) fn misspelled_header(api_version: &str, kind: &str) -> Option<FieldError> {
+    let header = DocumentHeader {
+        api_version: api_version.to_owned(),
+        kind: kind.to_owned(),
+        ..DocumentHeader::default()
+    };
+    header.kind().err().filter(|_| !header.is_other_project())
+}
+
 impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
     /// remove an object.
@@ -611,6 +622,15 @@ impl DocumentHeader {
                 group.starts_with(kind.group()) && is_near(kind)
             }
         })
+    }
+
+    /// Whether the API group is a domain name that resembles none of the groups that the agent knows.
+    fn is_other_project(&self) -> bool {
+        let api_version = self.api_version.to_lowercase();
+        let group = api_version.split('/').next().unwrap_or_default();
+        group.split_once('.').is_some_and(|(name, _)| !is_likely_typo(name, "sealane"))
+            && !Kind::ALL.into_iter().any(|kind| is_likely_typo(group, kind.group()))
+            && !self.resembles_read_kind()
     }
 
     fn is_sealane_group(&self) -> bool {

@@ -7,7 +7,7 @@ mod between_objects;
 mod gateways;
 mod metadata;
 
-use super::documents::{ParsedDocument, parse_document};
+use super::documents::{ParsedDocument, misspelled_header, parse_document};
 use super::untyped_objects::UntypedObject;
 use super::yaml::untyped;
 use super::{MAX_FOLDERS, scan};
@@ -248,13 +248,25 @@ fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<Fie
         {
             ignored_route_error(version, &whole["spec"]).map(|error| vec![error])
         }
-        ParsedDocument::Ignored { .. }
-            if version.contains(".k8s.io/") && ObjectKind::parse(kind).is_some() =>
-        {
-            Some(vec![FieldError::new("apiVersion", format!("must begin with {GATEWAY_GROUP}/"))])
+        ParsedDocument::Ignored { .. } => {
+            route_group_error(version, kind).map(|error| vec![error]).or_else(|| extra(whole))
         }
-        ParsedDocument::Ignored { .. } => extra(whole),
     }
+}
+
+/// The error that [`validate`] reports for a misspelled `apiVersion` or `kind`. `None` for an object of another project, and
+/// for a document without an `apiVersion`.
+#[must_use]
+pub fn misspelled_type(whole: &Value) -> Option<FieldError> {
+    let (version, kind) = (whole["apiVersion"].as_str()?, whole["kind"].as_str().unwrap_or_default());
+    misspelled_header(version, kind).or_else(|| route_group_error(version, kind))
+}
+
+/// The error for a route in another API group of Kubernetes, such as that of Ingress.
+fn route_group_error(version: &str, kind: &str) -> Option<FieldError> {
+    let is_other_group = version.contains(".k8s.io/") && !version.starts_with(GATEWAY_GROUP);
+    (is_other_group && ObjectKind::parse(kind).is_some())
+        .then(|| FieldError::new("apiVersion", format!("must begin with {GATEWAY_GROUP}/")))
 }
 
 fn unknown_export_fields(whole: &Value) -> impl Iterator<Item = FieldError> {
@@ -495,7 +507,7 @@ spec:
         let policy = |namespace: &str| {
             format!(
                 "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {{name: a, namespace: shop}}\n\
-                spec: {{targetRef: {{kind: Gateway, name: public{namespace}}}, rules: []}}"
+                spec: {{targetRef: {{kind: Gateway, name: public{namespace}}}, rules: [{{addresses: [192.0.2.0/24]}}]}}"
             )
         };
         let fields = |namespace| {
