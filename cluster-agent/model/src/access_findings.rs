@@ -2,7 +2,7 @@
 //!
 //! Invalid policies are not among them, because the source reports those with their files.
 
-use crate::access_status::check_rules;
+use crate::access_status::{check_rules, foreign_only_denies};
 use crate::index::{ClusterIndex, IndexedPolicy, PolicyKey};
 use crate::policy_status::PolicyStatus;
 use sealane_core::diagnostics::findings::ConfigFinding;
@@ -85,7 +85,13 @@ pub fn rule_warnings(
             ));
         }
     }
-    reports.iter().filter_map(ObjectReport::finding).collect()
+    let foreign_only = foreign_only_denies(policy).filter_map(|(field, message)| {
+        let report =
+            report(key, &field, ReportReason::ImpossibleIdentity, ReportEffect::DeniesNobody, message);
+        let effect = format!("{field} denies no workload of a cluster by this name");
+        Some(ConfigFinding { effect, ..report.finding()? })
+    });
+    reports.iter().filter_map(ObjectReport::finding).chain(foreign_only).collect()
 }
 
 fn rule_reports(key: &PolicyKey, policy: &IndexedPolicy) -> Vec<ObjectReport> {

@@ -8,7 +8,7 @@ mod references;
 
 pub use authorizer::check_authorizers;
 pub use callers::{DeniedCallers, callers_refused, denied_callers};
-pub(crate) use references::check_rules;
+pub(crate) use references::{check_rules, foreign_only_denies};
 
 use crate::index::{ClusterIndex, IndexedPolicy, PolicyKey};
 use crate::policy_status::PolicyStatus;

@@ -67,6 +67,7 @@ fn name_that_matches_nobody_is_reported_in_every_kind_of_rule() {
             "Enforced ConflictingFields",
             1,
         ),
+        (json!({"deny": {"identities": ["*/ns/shop"]}}), "DenyMatchesNobody ImpossibleIdentity", 1),
         (except(json!({"identities": ["*/ns/ops"]})), "Enforced ImpossibleIdentity", 1),
     ] {
         let found = status(&rule, with_west());
@@ -94,6 +95,10 @@ fn errors_and_warnings_without_a_cluster() {
     for (rule, is_foreign, expected) in [
         (json!({"deny": {"identities": ["*/ns/shop/sa/web/"]}}), false, (1, 0)),
         (json!({"identities": ["*/ns/shop"]}), false, (0, 1)),
+        // A foreign mesh can issue `spiffe://legacy.example/ns/shop`, but its callers have no cluster.
+        (json!({"deny": {"identities": ["*/ns/shop"]}}), false, (0, 1)),
+        (json!({"deny": {"identities": ["*/ns/shop"], "clusters": ["west"]}}), false, (1, 0)),
+        (json!({"deny": {"identities": ["*/ns/shop/*", "spiffe://legacy.example/ns/shop"]}}), false, (0, 0)),
         (json!({"deny": {"identities": [ISTIO]}}), false, (0, 1)),
         (json!({"deny": {"identities": [ISTIO]}}), true, (0, 0)),
         (json!({"deny": {"identities": ["spiffe://any.example/a"], "clusters": ["any"]}}), false, (0, 0)),

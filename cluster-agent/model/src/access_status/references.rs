@@ -65,7 +65,11 @@ fn fault(
     pattern: &str,
     domains: Option<&CallerDomains>,
 ) -> Option<(ReportReason, String)> {
-    let fault = rule.pattern_fault(pattern, domains)?;
+    // A foreign caller has no cluster, so it matches no rule that lists clusters.
+    let excludes_foreign = || !rule.clusters.is_empty() && denies_only_foreign_callers(rule, pattern);
+    let fault = rule
+        .pattern_fault(pattern, domains)
+        .or_else(|| excludes_foreign().then_some(PatternFault::NoSuchIdentity))?;
     let reason = match &fault {
         PatternFault::UnknownDomain(domain)
             if !rule.is_deny() && domain.as_str().ends_with(RESERVED_SUFFIX) =>
@@ -76,8 +80,37 @@ fn fault(
         PatternFault::NoSuchIdentity => ReportReason::ImpossibleIdentity,
         PatternFault::ExcludedByRule => ReportReason::ConflictingFields,
     };
-    let pattern = sealane_core::text::truncate_with_ellipsis(pattern.to_owned(), MAX_QUOTED_PATTERN_BYTES);
-    Some((reason, format!("names the identity {pattern}, which {fault}")))
+    Some((reason, format!("names the identity {}, which {fault}", quoted(pattern))))
+}
+
+fn quoted(pattern: &str) -> String {
+    sealane_core::text::truncate_with_ellipsis(pattern.to_owned(), MAX_QUOTED_PATTERN_BYTES)
+}
+
+/// Whether a denied pattern has a wildcard in its trust domain, and a path that only a foreign mesh can issue, as in `*/ns/shop`.
+fn denies_only_foreign_callers(rule: &AccessRule, pattern: &str) -> bool {
+    // In an allow rule, such a pattern matches only the identities of clusters.
+    rule.is_deny()
+        && rule.pattern_fault(pattern, None).is_none()
+        && AccessRule::default().pattern_fault(pattern, None) == Some(PatternFault::NoSuchIdentity)
+}
+
+/// The field and the message for each denied pattern that only a foreign caller can match. [`check_rules`] reports these
+/// only if it knows that no ForeignMesh fits.
+pub(crate) fn foreign_only_denies(policy: &IndexedPolicy) -> impl Iterator<Item = (String, String)> {
+    let rules = policy.access.iter().flat_map(|access| &access.rules).enumerate();
+    rules
+        .flat_map(|(at, rule)| rule.identities.iter().map(move |pattern| (at, rule, pattern)))
+        .take(MAX_CHECKED_PATTERNS)
+        .filter(|(_, rule, pattern)| rule.clusters.is_empty() && denies_only_foreign_callers(rule, pattern))
+        .map(|(at, _, pattern)| {
+            let message = format!(
+                "names the identity {}, which only a caller from a foreign mesh can have: a cluster's workload has \
+                 spiffe://TRUST-DOMAIN/ns/NAMESPACE/sa/SERVICEACCOUNT",
+                quoted(pattern)
+            );
+            (format!("spec.rules[{at}]"), message)
+        })
 }
 
 /// A deny that names callers in vain is not enforced: the callers that its author meant still pass.
