@@ -24,13 +24,16 @@ use version::ReleaseVersion;
 /// The timeout for asking one server for its version.
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a rollback does to access rules. The servers do not know which rules a cluster has, so the note is always shown.
+/// What a rollback does to AccessPolicies and EgressPolicies. The servers do not know which rules a cluster has, so the note is always shown.
 const ROLLBACK_NOTE: &str = "
 before a rollback to a version without deny, token and authorizer, remove these rules from your AccessPolicies:
   - an older agent reads such a policy as invalid, and sends none of its denies
   - current proxies that already enforce one of these denies then refuse every caller
   - older or newly created proxies admit the denied callers, if another policy allows them
-  - older CRDs reject changes to such rules, or drop the rules";
+  - older CRDs reject changes to such rules, or drop the rules
+
+before a rollback to 0.4, remove strict, UDP rules, port ranges and wildcard hosts of TCP rules from your EgressPolicies:
+  - an agent of 0.4 reads such a policy as `rules: []`, so the policy allows no outside connection";
 
 /// Arguments of `sealane upgrade`.
 #[derive(Debug, Clone, Copy, Args)]
