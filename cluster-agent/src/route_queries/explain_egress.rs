@@ -143,9 +143,9 @@ fn predict(table: &EgressTable, target: &OutsideTarget, sharing: ConfigSharing) 
     let (decision, rules) = (table.decide(&destination), table.matching_rules(&destination));
     let path = match decision.path {
         Err(by) => {
-            let unless = dns_exception(by, target);
-            let verdict = if unless.is_some() { EgressOutcome::Conditional } else { EgressOutcome::Refused };
-            return (verdict, format!("{by} has no rule for {target}{}", unless.unwrap_or_default()));
+            let is_conditional = dns_exception(by, target).is_some();
+            let verdict = if is_conditional { EgressOutcome::Conditional } else { EgressOutcome::Refused };
+            return (verdict, format!("{by} {}", missing_rule(by, target)));
         }
         Ok(EgressPath::Via(via)) if sharing == ConfigSharing::Details => {
             let clusters = Vec::from_iter(via.clusters.iter().map(ToString::to_string)).join(", then ");
@@ -160,14 +160,37 @@ fn predict(table: &EgressTable, target: &OutsideTarget, sharing: ConfigSharing) 
     let Some(by) = decision.audited else {
         return (EgressOutcome::Allowed, allowed.unwrap_or_else(|| "no EgressPolicy applies".to_owned()));
     };
-    let audited =
-        format!("{by} (Audit) has no rule for {target}{}", dns_exception(by, target).unwrap_or_default());
+    let audited = format!("{by} (Audit) {}", missing_rule(by, target));
     (EgressOutcome::Audited, Vec::from_iter([audited].into_iter().chain(allowed)).join("; "))
 }
 
 fn rule_name(rule: &MatchedRule<'_>) -> String {
     let mode = if rule.policy.mode == PolicyMode::Audit { " (Audit)" } else { "" };
     format!("EgressPolicy {} rules[{}]{mode}", rule.policy.name, rule.index)
+}
+
+/// Says that these policies have no rule for the target. If one has a UDP rule for it, also says that the verdict is for TCP.
+fn missing_rule(denial: EgressDenial<'_>, target: &OutsideTarget) -> String {
+    let unless = dns_exception(denial, target).unwrap_or_default();
+    match udp_rule(denial, target) {
+        Some(rule) => format!(
+            "has no TCP rule for {target}{unless}; this verdict is for TCP, and {rule} lists the address and port for UDP"
+        ),
+        None => format!("has no rule for {target}{unless}"),
+    }
+}
+
+/// The name of the first UDP rule of these policies that has the target's address and port.
+fn udp_rule(denial: EgressDenial<'_>, target: &OutsideTarget) -> Option<String> {
+    let OutsideTarget::Address(address) = target else { return None };
+    denial.policies.iter().find_map(|policy| {
+        let index = policy.rules.iter().position(|rule| {
+            rule.is_udp()
+                && rule.has_port(address.port())
+                && rule.addresses.iter().any(|range| range.contains(address.ip()))
+        })?;
+        Some(format!("EgressPolicy {} rules[{index}]", policy.name))
+    })
 }
 
 /// How a DNS answer could make these policies allow the target after all.
@@ -212,6 +235,12 @@ mod tests {
                 via: Some(Via { service: "shop/bank".parse().unwrap(), clusters }),
                 ..rule("bank.test", 443)
             },
+            EgressRule {
+                addresses: vec!["10.20.0.5/32".parse().unwrap()],
+                ports: vec![123],
+                protocol: Some(EgressProtocol::Udp),
+                ..EgressRule::default()
+            },
         ];
         let table = EgressTable::new(vec![EgressPolicy {
             name: "shop/web".to_owned(),
@@ -250,6 +279,17 @@ mod tests {
         assert!(
             predicted(PolicyMode::Enforce, ConfigSharing::NamesOnly, "bank.test:443").ends_with("shop/bank")
         );
+    }
+
+    #[test]
+    fn a_verdict_says_that_it_is_for_tcp_if_a_udp_rule_has_the_target() {
+        let of = |mode, target| predicted(mode, ConfigSharing::Details, target);
+        let cause = "has no TCP rule for 10.20.0.5:123; this verdict is for TCP, and P rules[4] lists the address and port for UDP";
+        assert_eq!(of(PolicyMode::Enforce, "10.20.0.5:123"), format!("Refused: P {cause}"));
+        assert_eq!(of(PolicyMode::Audit, "10.20.0.5:123"), format!("Audited: P (Audit) {cause}"));
+        for target in ["10.20.0.5:124", "10.20.0.6:123", "ntp.test:123"] {
+            assert_eq!(of(PolicyMode::Enforce, target), format!("Refused: P has no rule for {target}"));
+        }
     }
 
     #[test]
