@@ -155,8 +155,9 @@ impl RouteQuerySources {
         let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
         let ingress = self.lists.ingress.borrow().clone();
         let mut proxies = proxies.with_routes();
+        let on_kubernetes = matches!(self.source, ObjectSource::ApiServer(_));
         // Pods in manifests rarely state their readiness.
-        if matches!(self.source, ObjectSource::ApiServer(_)) {
+        if on_kubernetes {
             let is_ready = |pod: &PodKey| index().pods.get(pod).is_some_and(|pod| pod.ready);
             proxies
                 .retain(|proxy| !rollout::is_starting(proxy.status.pod.as_deref(), &proxy.routes, is_ready));
@@ -173,6 +174,8 @@ impl RouteQuerySources {
         let mut rollout = inputs.check(objects, revision)?;
         let keys = objects.iter().map(rollout::index_key).collect::<Result<Vec<_>, _>>()?;
         rollout::add_policy_conditions(&mut rollout.objects, &keys, &self.lists);
+        let statuses = proxies.iter().map(|proxy| &proxy.status);
+        rollout::add_selected_pods(&mut rollout.objects, &keys, &self.index, statuses, on_kubernetes);
         let lacking = keys
             .iter()
             .zip(&rollout.objects)

@@ -7,10 +7,12 @@ mod grant;
 mod policy;
 mod policy_conditions;
 mod route;
+mod selected_pods;
 
 pub use foreign::ForeignSources;
 pub(super) use policy_conditions::add_policy_conditions;
 pub(super) use route::{obstacle, worst_condition};
+pub(super) use selected_pods::add_selected_pods;
 
 use super::object_key;
 use crate::proxy_api::applied_routes::ProxyRoutes;

@@ -196,12 +196,26 @@ pub struct ObjectRollout {
     /// For a Gateway or a ListenerSet: how many of the Gateway's proxies are connected to this replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway_proxies: Option<u32>,
+    /// For an AccessPolicy or an EgressPolicy: the pods whose proxies must apply it. An agent before 0.5 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selected_pods: Option<SelectedPods>,
     /// For a ServiceExport: the cluster's own export of this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<ExportSettings>,
     /// For a ServiceExport: the cluster's import of this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<ImportSettings>,
+}
+
+/// The running pods that a policy selects and that have a proxy, as one agent replica sees them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SelectedPods {
+    /// The number of pods whose proxy is connected to this replica.
+    pub connected: u32,
+    /// The number of other pods. Their proxies may be connected to another replica.
+    pub unconnected: u32,
+    /// The first of the other pods, as `NAMESPACE/NAME`. All replicas use the same order.
+    pub first_unconnected: Vec<String>,
 }
 
 /// What a ServiceExport decides in its own cluster.

@@ -3,7 +3,7 @@ use super::exports::StoredExport;
 use super::*;
 use sealane_api::agent_routes::{
     ExportSettings, ImportSettings, ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout,
-    RouteQuery,
+    RouteQuery, SelectedPods,
 };
 use sealane_api::routes::PendingCause;
 
@@ -281,6 +281,35 @@ fn an_object_that_no_proxy_enforces_is_pending() {
         (vec![policy(None), policy(Some("no sidecar"))], "west Pending no sidecar"),
     ] {
         assert_eq!(verdict(facts(replicas, vec![ObjectRollout::default()])), expected);
+    }
+}
+
+#[test]
+fn a_policy_is_pending_while_a_selected_pod_is_connected_to_no_replica() {
+    let replica = |connected, unconnected, names: &[&str]| {
+        let first_unconnected = names.iter().map(|name| (*name).to_owned()).collect();
+        local(|entry, _| {
+            entry.selected_pods = Some(SelectedPods { connected, unconnected, first_unconnected })
+        })
+    };
+    for (case, replicas, count, names) in [
+        ("one replica", vec![replica(1, 1, &["a"])], 1, "a"),
+        ("all connected", vec![replica(2, 0, &[])], 0, ""),
+        ("each has one", vec![replica(1, 1, &["a"]), replica(1, 1, &["b"])], 0, ""),
+        ("neither has c", vec![replica(1, 2, &["a", "c"]), replica(1, 2, &["b", "c"])], 1, "c"),
+        ("both have the same pod", vec![replica(1, 1, &["a"]), replica(1, 1, &["a"])], 1, "a"),
+        ("one knows a new pod", vec![replica(1, 1, &["new"]), replica(0, 1, &["a"])], 0, ""),
+        ("a replica of 0.4", vec![replica(0, 1, &["a"]), local(|_, _| {})], 0, ""),
+        ("one truncated list", vec![replica(0, 9000, &["a"])], 9000, "a"),
+        ("truncated, all connected", vec![replica(600, 400, &["a"]), replica(400, 601, &["b"])], 0, ""),
+        ("truncated, two missing", vec![replica(600, 402, &["a"]), replica(400, 602, &["b"])], 2, ""),
+    ] {
+        let facts = facts(replicas, vec![ObjectRollout::default()]);
+        let check = facts.check_object(0, &named("egresspolicy/shop/deny").unwrap()).remove(0);
+        let state = if count == 0 { RolloutState::InForce } else { RolloutState::Pending };
+        let pods = Vec::from_iter(check.lagging.first.iter().map(|pod| pod.proxy.as_str())).join(",");
+        assert_eq!((check.state, check.lagging.count, pods.as_str()), (state, count, names), "{case}");
+        assert_eq!(check.pending_cause, None, "{case}: no flag accepts it");
     }
 }
 

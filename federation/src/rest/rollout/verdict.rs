@@ -7,7 +7,7 @@ use super::exports::{StoredExport, StoredExports};
 use crate::summaries::ReplicaAnswers;
 use sealane_api::agent_routes::{
     ExportSettings, ImportSettings, ObjectRollout, Obstacle, OwnObject, ReplicaRollout, RouteAnswer,
-    RoutingDocument,
+    RoutingDocument, SelectedPods,
 };
 use sealane_api::routes::{
     LaggingProxies, ObjectAbsence, PendingCause, RolloutCheck, RolloutState, SkipReason, SkippedSubject,
@@ -76,6 +76,25 @@ impl ClusterReport {
         )
     }
 
+    /// Keeps a policy pending while it selects a pod whose proxy is connected to no replica. Unlike `disconnected`, this does not
+    /// depend on what the agent remembers, so it also holds after a restart of the agent.
+    fn check_selected_pods(&self, at: usize, check: RolloutCheck) -> RolloutCheck {
+        // A replica before 0.5 does not report its pods, so any pod may be connected to it.
+        let replicas: Option<Vec<_>> = self.entries(at).map(|entry| entry.selected_pods.as_ref()).collect();
+        let Some(replicas) = replicas.filter(|_| check.state == RolloutState::InForce) else { return check };
+        let lagging = unconnected_pods(&replicas);
+        if lagging.count == 0 {
+            return check;
+        }
+        RolloutCheck {
+            state: RolloutState::Pending,
+            reason: Some("it selects pods whose proxies are not connected to the agent".to_owned()),
+            proxies: check.proxies.saturating_add(lagging.count),
+            lagging,
+            ..check
+        }
+    }
+
     /// Adds what counts only after all connected proxies have applied the cluster's own object.
     fn check_enforcement(&self, at: usize, check: RolloutCheck) -> RolloutCheck {
         if check.state != RolloutState::InForce {
@@ -130,6 +149,22 @@ impl ClusterReport {
             warnings: Vec::new(),
         }
     }
+}
+
+/// The pods that every replica lists as unconnected. If a list is truncated, the counts show how many more there are.
+fn unconnected_pods(replicas: &[&SelectedPods]) -> LaggingProxies {
+    let lists = replicas.iter().map(|pods| BTreeSet::from_iter(&pods.first_unconnected));
+    let mut lagging = LaggingProxies::default();
+    for pod in lists.reduce(|common, list| &common & &list).unwrap_or_default() {
+        lagging.push(pod.clone(), "its proxy is not connected to the agent".to_owned());
+    }
+    if replicas.iter().any(|pods| pods.first_unconnected.len() < pods.unconnected as usize) {
+        // The replicas answer at different times. The minimum leaves out a pod that started or stopped in between.
+        let selected = replicas.iter().map(|pods| pods.connected.saturating_add(pods.unconnected)).min();
+        let connected = replicas.iter().map(|pods| pods.connected).fold(0, u32::saturating_add);
+        lagging.count = lagging.count.max(selected.unwrap_or(0).saturating_sub(connected));
+    }
+    lagging
 }
 
 fn pending(reason: impl ToString) -> Obstacle {
@@ -199,7 +234,8 @@ impl RolloutFacts {
                 self.own_obstacle(entry.own.as_ref(), own)
                     .or_else(|| export_obstacle(entry.export.as_ref()?, stored))
             };
-            checks.push(report.check_enforcement(at, report.check_object(at, (&subject, cluster), obstacle)));
+            let check = report.check_object(at, (&subject, cluster), obstacle);
+            checks.push(report.check_enforcement(at, report.check_selected_pods(at, check)));
             if let Some(own) = own.filter(|own| self.other_version(own).is_none()) {
                 checks.extend(self.check_receivers(at, (&subject, cluster), own));
                 let imports = stored.into_iter().flat_map(|export| &export.imports);
