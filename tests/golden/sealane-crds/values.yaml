@@ -1929,9 +1929,8 @@ data:
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
-                          description: The TCP ports, as numbers or as ranges such as
-                            11000-11999. A rule without hosts may omit them, and then
-                            allows all ports.
+                          description: The ports, as numbers or as ranges such as 11000-11999.
+                            A rule without hosts may omit them, and then allows all ports.
                           items:
                             maxLength: 11
                             maximum: 65535
@@ -1947,9 +1946,12 @@ data:
                           description: With TCP, DNS must have resolved a name that matches
                             one of the hosts to the dialled address. If protocol is not
                             set, the hosts are compared with the TLS server name or the
-                            HTTP Host header.
+                            HTTP Host header. A rule with UDP allows datagrams to its
+                            addresses, and no connections.
                           enum:
                           - TCP
+                          - UDP
+                          maxLength: 3
                           nullable: true
                           type: string
                         via:
@@ -1997,6 +1999,9 @@ data:
                         rule: has(self.hosts) || has(self.addresses)
                       - message: a rule with hosts needs ports
                         rule: '!has(self.hosts) || has(self.ports)'
+                      - message: a rule for UDP takes only addresses, because a datagram
+                          names no host
+                        rule: '!has(self.protocol) || self.protocol != ''UDP'' || !has(self.hosts)'
                       - message: addresses cannot be used with via, because an exit connects
                           only to hosts
                         rule: '!has(self.via) || !has(self.addresses)'
@@ -2007,15 +2012,32 @@ data:
                     maxItems: 1000
                     type: array
                     x-kubernetes-list-type: atomic
+                  strict:
+                    description: The traffic that an enforced policy also refuses unless
+                      the addresses of a rule allow it. Otherwise that traffic passes
+                      and is reported. ServiceEndpoints covers the endpoints of Services
+                      that are no pods of the cluster. PrivateUDP covers UDP to private
+                      addresses outside the cluster.
+                    items:
+                      enum:
+                      - ServiceEndpoints
+                      - PrivateUDP
+                      maxLength: 16
+                      type: string
+                    maxItems: 2
+                    minItems: 1
+                    nullable: true
+                    type: array
+                    x-kubernetes-list-type: atomic
                 required:
                 - rules
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
                 - message: has an unknown field, or a field without a value; its fields
-                    are podSelector, mode, rules
+                    are podSelector, mode, strict, rules
                   rule: 'size(dyn(self)) == (has(self.podSelector) ? 1 : 0) + (has(self.mode)
-                    ? 1 : 0) + (has(self.rules) ? 1 : 0)'
+                    ? 1 : 0) + (has(self.strict) ? 1 : 0) + (has(self.rules) ? 1 : 0)'
                 - message: an update cannot empty spec.podSelector; to select all pods,
                     create a new policy and delete this one
                   rule: '!has(oldSelf.podSelector) || !(has(oldSelf.podSelector.matchLabels)
@@ -3623,7 +3645,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-ce21dc8abd
+  name: sealane-crds-73cc28c340
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
