@@ -164,7 +164,7 @@ impl fmt::Display for UdpNotReported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the pod's UDP is not reported, which needs the kernel modules nft_limit, nft_dup_ipv4 and nft_dup_ipv6: {:#}",
+            "the pod's UDP is not reported, which needs the kernel modules nft_limit, nft_dup_ipv4 and nft_dup_ipv6, and a pod without a user namespace: {:#}",
             self.0
         )
     }

@@ -1,5 +1,6 @@
 //! Runs a test again in a new network namespace, which has the addresses and routes of a pod but no way out.
 
+use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -11,11 +12,25 @@ const SETUP: &str =
     ip route add default dev pod; ip -6 route add default dev pod; exec \"$@\"";
 
 pub(crate) async fn in_pod(test: impl Future<Output = ()>) {
+    in_namespaces("-rn", test).await;
+}
+
+/// Like [`in_pod`], without a user namespace, in which the kernel forbids rules that rewrite packets. It needs root.
+pub(crate) async fn in_pod_of_host_user(test: impl Future<Output = ()>) {
+    if rustix::process::geteuid().is_root() {
+        return in_namespaces("-n", test).await;
+    }
+    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "this test needs root, and CI skips nothing");
+    writeln!(std::io::stderr(), "!!!! SKIPPED {}: it needs root", std::thread::current().name().unwrap())
+        .unwrap();
+}
+
+async fn in_namespaces(unshare_flags: &str, test: impl Future<Output = ()>) {
     if std::env::var_os(IN_NAMESPACE).is_some() {
         return timeout(Duration::from_secs(20), test).await.expect("every packet arrives");
     }
     let output = Command::new("unshare")
-        .args(["-rn", "sh", "-ec", SETUP, "sh"])
+        .args([unshare_flags, "sh", "-ec", SETUP, "sh"])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", std::thread::current().name().unwrap()])
         .env(IN_NAMESPACE, "1")

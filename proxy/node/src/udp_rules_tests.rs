@@ -1,6 +1,6 @@
 //! The DNS redirect, the UDP reject and its reports against the kernel.
 
-use crate::test_pod::in_pod;
+use crate::test_pod::{in_pod, in_pod_of_host_user};
 use sealane_capture::UdpRules;
 use sealane_capture::dns_redirect::DnsRedirect;
 use sealane_capture::node::WorkerRules;
@@ -109,8 +109,8 @@ async fn a_strict_allowlist_of_the_largest_size_rejects_other_private_addresses(
 
 #[tokio::test]
 async fn the_proxy_learns_the_destination_and_the_verdict_of_each_flow() {
-    in_pod(async {
-        rules().write().unwrap();
+    in_pod_of_host_user(async {
+        assert_eq!(rules().write().unwrap().map(|warning| warning.to_string()), None);
         for (loopback, port, destinations) in [
             ("127.0.0.1", UDP_PASSED_REPORT_PORT, ["192.168.9.9:8443", "10.9.0.7:8125"]),
             ("::1", UDP_PASSED_REPORT_PORT, ["[fd09::7]:8125", "[fd09::8]:8125"]),

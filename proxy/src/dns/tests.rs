@@ -203,6 +203,11 @@ async fn a_captured_answer_over_tcp_is_learned_before_the_client_gets_it() {
     app.write_all(&asked).await.unwrap();
     let length = app.read_u16().await.unwrap();
     assert_eq!(resolver.names_of(ip(2)), [host("large.corp")]);
+    assert_eq!(
+        resolver.pod_names_of(ip(2)),
+        [],
+        "the pod's queries over UDP may have given the address other names"
+    );
     app.read_to_end(&mut received).await.unwrap();
     assert_eq!((usize::from(length), response(&asked, ip(2)).to_vec().unwrap()), (received.len(), received));
 }
