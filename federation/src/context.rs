@@ -20,7 +20,7 @@ use crate::replication::writer::CommandWriter;
 use crate::summaries::SummaryService;
 use crate::summaries::problem_cache::ProblemCache;
 use crate::summaries::request_history::RequestHistory;
-use sealane_core::command::{LONG_NAMES_VERSION, ROUTES_VERSION, SESSION_RESUME_VERSION};
+use sealane_core::command::{LONG_NAMES_VERSION, SESSION_RESUME_VERSION};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::state::{Cluster, State};
@@ -124,9 +124,9 @@ impl ServerContext {
         self.replica.state().1.state.meta.cluster_version >= LONG_NAMES_VERSION
     }
 
-    /// Whether every server stores the routes and TrafficPolicies of exports.
-    pub(crate) fn supports_routes(&self) -> bool {
-        self.replica.state().1.state.meta.cluster_version >= ROUTES_VERSION
+    /// Whether every server can apply the commands of this version.
+    pub(crate) fn supports(&self, version: u32) -> bool {
+        self.replica.state().1.state.meta.cluster_version >= version
     }
 
     /// Whether every server can apply the command that resumes a session.

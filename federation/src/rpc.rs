@@ -28,6 +28,7 @@ pub use peer::PeerService;
 pub use servers::ServersService;
 
 use crate::context::ServerContext;
+use sealane_core::command::{OWNERSHIP_VERSION, ROUTES_VERSION};
 use sealane_core::name::ClusterName;
 use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
@@ -69,7 +70,8 @@ impl ServerContext {
         if !self.supports_long_names() {
             ours.features.retain(|feature| feature != hello::FEATURE_LONG_NAMES);
         }
-        ours.features.extend(self.supports_routes().then(|| hello::FEATURE_ROUTES.to_owned()));
+        ours.features.extend(self.supports(ROUTES_VERSION).then(|| hello::FEATURE_ROUTES.to_owned()));
+        ours.features.extend(self.supports(OWNERSHIP_VERSION).then(|| hello::FEATURE_OWNERSHIP.to_owned()));
         ours.features
             .extend(self.supports_session_resume().then(|| hello::FEATURE_SESSION_RESUME.to_owned()));
         hello::negotiate(&ours, theirs).map_err(|e| Status::failed_precondition(e.to_string()))?;

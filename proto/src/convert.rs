@@ -8,6 +8,7 @@
 mod admission;
 mod catalog;
 mod command;
+mod drain;
 mod endpoint;
 pub mod field;
 mod findings;

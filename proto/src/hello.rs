@@ -61,6 +61,13 @@ pub const FEATURE_EGRESS: &str = "egress";
 pub const FEATURE_EGRESS_V2: &str = "egress-v2";
 /// The proxy reads `ProxyDelta.cluster_addresses`.
 pub const FEATURE_CLUSTER_ADDRESSES: &str = "cluster-addresses";
+/// The agent or the proxy moves calls away from drained clusters.
+pub const FEATURE_DRAINS: &str = "drains";
+/// The agent or the proxy refuses identities outside their cluster's identity grant.
+pub const FEATURE_IDENTITY_GRANTS: &str = "identity-grants";
+/// The agent accepts equal copies of routes, and reports its AccessPolicies with each export. A server announces it once its
+/// federation's command version stores them.
+pub const FEATURE_OWNERSHIP: &str = "ownership";
 
 /// The agent waits for its session as long as the server sends `Queued`.
 pub const FEATURE_ADMISSION_QUEUE: &str = "admission-queue";

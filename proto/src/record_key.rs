@@ -18,6 +18,7 @@ const TAG_ADMISSION: u8 = 7;
 const TAG_ADMIN: u8 = 8;
 const TAG_READER: u8 = 9;
 const TAG_OPERATOR: u8 = 10;
+const TAG_OWNERSHIP: u8 = 11;
 
 /// Encodes a key.
 #[must_use]
@@ -28,15 +29,8 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
         RecordKey::Server(id) => tagged(TAG_SERVER, &id.0.to_be_bytes()),
         RecordKey::Token(hash) => tagged(TAG_TOKEN, hash),
         RecordKey::Cluster(id) => tagged(TAG_CLUSTER, &id.0.to_be_bytes()),
-        RecordKey::Shard(service, cluster) => [
-            &[TAG_SHARD],
-            service.namespace.as_str().as_bytes(),
-            &[0],
-            service.name.as_str().as_bytes(),
-            &[0],
-            &cluster.0.to_be_bytes(),
-        ]
-        .concat(),
+        RecordKey::Shard(service, cluster) => with_service(TAG_SHARD, service, &cluster.0.to_be_bytes()),
+        RecordKey::Ownership(service) => with_service(TAG_OWNERSHIP, service, &[]),
         RecordKey::AdminResult(at) => tagged(TAG_ADMIN_RESULT, &at.0.to_be_bytes()),
         RecordKey::Admission(name) => tagged(TAG_ADMISSION, name.as_str().as_bytes()),
         RecordKey::User(UserId { role, name }) => {
@@ -48,6 +42,11 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
             tagged(tag, name.as_str().as_bytes())
         }
     }
+}
+
+fn with_service(tag: u8, service: &ServiceKey, rest: &[u8]) -> Vec<u8> {
+    [&[tag], service.namespace.as_str().as_bytes(), &[0], service.name.as_str().as_bytes(), &[0], rest]
+        .concat()
 }
 
 /// Decodes a key.
@@ -64,6 +63,9 @@ pub fn decode(bytes: &[u8]) -> Result<RecordKey, InvalidMessage> {
         TAG_TOKEN => RecordKey::Token(rest.try_into().map_err(|_| refusal())?),
         TAG_CLUSTER => RecordKey::Cluster(ClusterId(number()?)),
         TAG_SHARD => shard(rest).ok_or_else(refusal)?,
+        TAG_OWNERSHIP => {
+            RecordKey::Ownership(service(rest).filter(|(_, rest)| rest.is_empty()).ok_or_else(refusal)?.0)
+        }
         TAG_ADMIN_RESULT => RecordKey::AdminResult(AdminKey(number()?)),
         TAG_ADMISSION => {
             let name = std::str::from_utf8(rest).ok().and_then(|text| text.parse().ok());
@@ -81,11 +83,16 @@ fn user(role: UserRole, rest: &[u8]) -> Option<RecordKey> {
 }
 
 fn shard(rest: &[u8]) -> Option<RecordKey> {
-    let mut parts = rest.splitn(3, |b| *b == 0);
+    let (service, cluster) = service(rest)?;
+    Some(RecordKey::Shard(service, ClusterId(u64::from_be_bytes(cluster.try_into().ok()?))))
+}
+
+/// A service, and the bytes after it.
+fn service(bytes: &[u8]) -> Option<(ServiceKey, &[u8])> {
+    let mut parts = bytes.splitn(3, |b| *b == 0);
     let mut text = || std::str::from_utf8(parts.next()?).ok();
     let service = ServiceKey { namespace: text()?.parse().ok()?, name: text()?.parse().ok()? };
-    let cluster = u64::from_be_bytes(parts.next()?.try_into().ok()?);
-    Some(RecordKey::Shard(service, ClusterId(cluster)))
+    Some((service, parts.next()?))
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@ use sealane_core::command::{
     Action, AddCluster, AdminAction, COMMAND_VERSION, CatalogChange, Command, IssuerTokenProof, PreviousKey,
 };
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId, SpiffeId};
+use sealane_core::model::drain::{Drain, DrainSpec};
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
-use sealane_core::model::routing::{FederatedObject, FederatedRouting};
+use sealane_core::model::routing::{FederatedObject, FederatedRouting, RouteSender};
+use sealane_core::model::service::ExportProtection;
 use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, InvalidExportReason, IpFamily, Port, Protocol, ServiceType,
     SessionAffinity, Tier,
@@ -29,6 +31,7 @@ use sealane_core::state::{
     ServerRecord, Session, Shard, SignatureAlgorithm, StoredEndpoint, TokenConsumption, TokenIssuer,
     TokenScope, UsedToken, UserCertificate, UserId, UserRecord, UserRole,
 };
+use sealane_core::state::{PolicyRequirement, ServiceOwnership};
 use sealane_core::time::{Millis, Revision};
 use sealane_core::view::{
     Candidate, CandidateRoute, Conflict, ConflictField, ExportStatus, Import, Peer, Standing,
@@ -172,21 +175,68 @@ fn port() -> impl Strategy<Value = Port> {
 }
 
 fn federated_object() -> impl Strategy<Value = FederatedObject> {
-    (text(), text(), any::<u64>(), millis(), text(), text()).prop_map(
-        |(kind, name, generation, created, spec, summary)| FederatedObject {
+    (text(), text(), any::<u64>(), millis(), text(), text(), btree_set(named("[a-z]{1,5}"), 0..2)).prop_map(
+        |(kind, name, generation, created, spec, summary, parent_subsets)| FederatedObject {
             kind,
             name,
             generation,
             created,
             spec: spec.into(),
             summary,
+            parent_subsets,
         },
     )
 }
 
 fn federated_routing() -> impl Strategy<Value = Arc<FederatedRouting>> {
-    (label(), vec(federated_object(), 1..3), btree_map(label(), any::<u32>(), 0..3))
-        .prop_map(|(cluster, objects, unready)| Arc::new(FederatedRouting { cluster, objects, unready }))
+    let sender =
+        (label(), vec(any::<u32>(), 0..3)).prop_map(|(cluster, objects)| RouteSender { cluster, objects });
+    (label(), vec(federated_object(), 1..3), vec(sender, 0..3), btree_map(label(), any::<u32>(), 0..3))
+        .prop_map(|(cluster, objects, senders, unready)| {
+            Arc::new(FederatedRouting { cluster, objects, senders, unready })
+        })
+}
+
+fn protection() -> BoxedStrategy<ExportProtection> {
+    let names =
+        (option::of(text()), btree_set(text(), 0..2)).prop_map(|(required_policy, enforced_policies)| {
+            ExportProtection { required_policy, enforced_policies }
+        });
+    prop_oneof![Just(ExportProtection::default()), names].boxed()
+}
+
+fn identities() -> BoxedStrategy<NamespaceGrant> {
+    prop_oneof![3 => Just(NamespaceGrant::all()), 1 => grant()].boxed()
+}
+
+fn drain_spec() -> BoxedStrategy<DrainSpec> {
+    (0u8..=100, any::<(Option<u64>, Option<u64>, bool)>(), text())
+        .prop_map(|(keep_percent, (duration_ms, close_after_ms, gateways), reason)| DrainSpec {
+            keep_percent,
+            duration_ms,
+            close_after_ms,
+            gateways,
+            reason,
+        })
+        .boxed()
+}
+
+fn drain() -> BoxedStrategy<Option<Arc<Drain>>> {
+    let drain = (drain_spec(), millis(), option::of(label()))
+        .prop_map(|(spec, since, by)| Arc::new(Drain { spec, since, by }));
+    option::weighted(0.3, drain).boxed()
+}
+
+fn ownership() -> BoxedStrategy<ServiceOwnership> {
+    let requirement =
+        (text(), cluster_id()).prop_map(|(policy, set_by)| PolicyRequirement { policy, set_by });
+    (vec(cluster_id(), 0..3), vec(federated_object(), 0..2), option::of(requirement))
+        .prop_map(|(precedence, retained, requirement)| ServiceOwnership {
+            precedence,
+            retained,
+            requirement,
+        })
+        .boxed()
 }
 
 /// The spec of a valid export.
@@ -200,7 +250,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
         select(vec![InternalTrafficPolicy::Cluster, InternalTrafficPolicy::Local]),
         option::of(text()),
         vec(select(vec![IpFamily::V4, IpFamily::V6]), 0..3),
-        (sentences(), sentences(), vec(federated_object(), 0..2).boxed()),
+        (sentences(), sentences(), vec(federated_object(), 0..2).boxed(), protection()),
     )
         .prop_map(
             |(
@@ -210,7 +260,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
                 policy,
                 distribution,
                 ip_families,
-                (labels, annotations, routing),
+                (labels, annotations, routing, protection),
             )| {
                 ExportSpec {
                     service_type,
@@ -223,6 +273,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
                     labels,
                     annotations,
                     routing,
+                    protection: Box::new(protection),
                 }
             },
         )
@@ -323,9 +374,11 @@ fn limits() -> impl Strategy<Value = CatalogLimits> {
 
 fn token_scope() -> impl Strategy<Value = TokenScope> {
     prop_oneof![
-        (label(), label(), grant(), grant()).prop_map(|(name, trust_domain, exports, imports)| {
-            TokenScope::Cluster { name, trust_domain, exports, imports }
-        }),
+        (label(), label(), grant(), grant(), identities()).prop_map(
+            |(name, trust_domain, exports, imports, identities)| {
+                TokenScope::Cluster { name, trust_domain, exports, imports, identities }
+            }
+        ),
         any::<u64>().prop_map(|id| TokenScope::Server { id: ServerId(id) }),
         cluster_id().prop_map(|id| TokenScope::Member { id }),
     ]
@@ -354,16 +407,20 @@ fn issuer() -> impl Strategy<Value = TokenIssuer> {
 }
 
 fn add_cluster() -> impl Strategy<Value = AddCluster> {
-    let grants = (option::of(grant()), option::of(grant()));
-    (label(), option::of(label()), grants, issuer(), label(), any::<bool>()).prop_map(
-        |(name, trust_domain, (exports, imports), issuer, subject, declared)| AddCluster {
-            name,
-            trust_domain,
-            exports,
-            imports,
-            issuer,
-            subject,
-            declared,
+    let grants = (option::of(grant()), option::of(grant()), option::of(identities()));
+    (label(), option::of(label()), grants, issuer(), label(), any::<(bool, bool)>()).prop_map(
+        |(name, trust_domain, (exports, imports, identities), issuer, subject, (declared, drained))| {
+            AddCluster {
+                identities,
+                drained,
+                name,
+                trust_domain,
+                exports,
+                imports,
+                issuer,
+                subject,
+                declared,
+            }
         },
     )
 }
@@ -382,7 +439,7 @@ fn proof() -> impl Strategy<Value = IssuerTokenProof> {
 
 fn admission() -> impl Strategy<Value = Admission> {
     let used = (hash(), millis()).prop_map(|(key, expires)| UsedToken { key, expires });
-    let whom = (label(), label(), grant(), grant());
+    let whom = (label(), label(), grant(), grant(), identities(), any::<bool>());
     let life = (any::<u64>(), btree_map(hash(), used, 0..3), option::of(millis()), any::<bool>());
     (whom, issuer(), label(), life).prop_map(|(whom, issuer, subject, (put, used, last_joined, declared))| {
         Admission {
@@ -390,6 +447,8 @@ fn admission() -> impl Strategy<Value = Admission> {
             trust_domain: whom.1,
             exports: whom.2,
             imports: whom.3,
+            identities: whom.4,
+            drained: whom.5,
             issuer,
             subject,
             put,
@@ -434,8 +493,13 @@ fn action() -> impl Strategy<Value = Action> {
         (user_id(), user_certificate())
             .prop_map(|(user, certificate)| AdminAction::AddUser { user, certificate }),
         (user_id(), any::<Option<u32>>()).prop_map(|(user, below)| AdminAction::RevokeUser { user, below }),
+        (label(), drain_spec()).prop_map(|(name, spec)| AdminAction::Drain { name, spec }),
+        label().prop_map(|name| AdminAction::Undrain { name }),
+        (btree_set(service(), 0..3), label())
+            .prop_map(|(services, to)| AdminAction::TransferOwnership { services, to }),
     ];
     prop_oneof![
+        cluster_id().prop_map(|cluster| Action::ExpireDrain { cluster }),
         (any::<[u8; 16]>(), label(), limits()).prop_map(|(id, trust_domain, limits)| Action::Found {
             federation: FederationId(id),
             trust_domain,
@@ -535,6 +599,7 @@ pub fn record_key() -> impl Strategy<Value = RecordKey> {
         any::<u64>().prop_map(|at| RecordKey::AdminResult(AdminKey(at))),
         label().prop_map(RecordKey::Admission),
         user_id().prop_map(RecordKey::User),
+        service().prop_map(RecordKey::Ownership),
     ]
 }
 
@@ -607,7 +672,8 @@ fn cluster() -> impl Strategy<Value = Cluster> {
         since,
         rtt_us,
     });
-    let identity = (cluster_id(), label(), label(), grant(), grant(), option::of(label()));
+    let identity =
+        (cluster_id(), label(), label(), grant(), grant(), option::of(label()), identities(), drain());
     let life = (millis(), hash(), millis(), option::of(session()), lease, any::<u32>());
     let location = (label(), locality(), vec(gateway(), 0..3), vec(gateway_address(), 0..3));
     let rest = (option::of(bundle()), btree_set(label(), 0..3), btree_map(cluster_id(), lane, 0..3));
@@ -618,6 +684,8 @@ fn cluster() -> impl Strategy<Value = Cluster> {
         exports: identity.3,
         imports: identity.4,
         uid: identity.5,
+        identities: identity.6,
+        drain: identity.7,
         joined: life.0,
         certificate: CertificateRecord { key: life.1, not_after: life.2 },
         session: life.3,
@@ -650,6 +718,7 @@ pub fn record() -> impl Strategy<Value = Record> {
         }),
         admission().prop_map(|a| Record::Admission(Arc::new(a))),
         user().prop_map(|u| Record::User(Arc::new(u))),
+        (service(), ownership()).prop_map(|(service, record)| Record::Ownership(service, Arc::new(record))),
     ]
 }
 
@@ -743,21 +812,49 @@ fn export_status() -> impl Strategy<Value = ExportStatus> {
     ];
     let conflict = (select(fields), text()).prop_map(|(field, message)| Conflict { field, message });
     let ready = option::of(refusal()).prop_map(|r| r.map_or(Ok(()), Err));
-    (service(), ready, vec(conflict, 0..3), btree_set(label(), 0..3), any::<bool>(), option::of(label()))
-        .prop_map(|(service, ready, conflicts, importers, strict, routing_owner)| ExportStatus {
-            service,
-            ready,
-            conflicts,
-            importers,
-            strict,
-            routing_owner,
-        })
+    (
+        service(),
+        ready,
+        vec(conflict, 0..3),
+        btree_set(label(), 0..3),
+        any::<(bool, bool)>(),
+        option::of(label()),
+        option::of(text()),
+    )
+        .prop_map(
+            |(
+                service,
+                ready,
+                conflicts,
+                importers,
+                (strict, is_routing_in_force),
+                routing_owner,
+                required_policy,
+            )| ExportStatus {
+                service,
+                ready,
+                conflicts,
+                importers,
+                strict,
+                routing_owner,
+                is_routing_in_force,
+                required_policy,
+            },
+        )
 }
 
 fn peer() -> impl Strategy<Value = Peer> {
     let standing = select(vec![Standing::Live, Standing::Suspect, Standing::Withdrawn]);
     let location = (label(), vec(gateway(), 0..3), vec(gateway_address(), 0..3));
-    (cluster_id(), label(), label(), option::of(bundle()), location, any::<(bool, bool)>(), standing)
+    (
+        cluster_id(),
+        label(),
+        label(),
+        option::of(bundle()),
+        location,
+        any::<(bool, bool)>(),
+        (standing, identities(), drain()),
+    )
         .prop_map(
             |(
                 id,
@@ -766,7 +863,7 @@ fn peer() -> impl Strategy<Value = Peer> {
                 bundle,
                 (network, gateways, probes),
                 (exports_to_us, imports_from_us),
-                standing,
+                (standing, identities, drain),
             )| {
                 Peer {
                     id,
@@ -779,6 +876,8 @@ fn peer() -> impl Strategy<Value = Peer> {
                     exports_to_us,
                     imports_from_us,
                     standing,
+                    identities,
+                    drain,
                 }
             },
         )

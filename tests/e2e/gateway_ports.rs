@@ -131,6 +131,7 @@ fn peer(site: &LabCluster, own: bool) -> Result<wire::ProxyItem> {
     let roots = vec![forge::authority(site)?.root_certificate().to_vec()];
     let bundle = types::Bundle { trust_domain: trust_domain.clone(), sequence: 1, refresh_hint_s: 60, roots };
     let peer = wire::TrustedPeer {
+        identities: None,
         name: site.name().to_owned(),
         trust_domain,
         bundle: Some(bundle),

@@ -41,6 +41,7 @@ impl LeaseFixture {
         let hash = [u8::try_from(n).unwrap(); 32];
         let trust_domain = TrustDomain::parse(&format!("c{n}.fed")).unwrap();
         let scope = TokenScope::Cluster {
+            identities: NamespaceGrant::all(),
             name: name.clone(),
             trust_domain,
             exports: NamespaceGrant::all(),

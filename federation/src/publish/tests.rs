@@ -56,6 +56,7 @@ impl PublisherFixture {
         let byte = u8::try_from(n).unwrap();
         let trust_domain = TrustDomain::parse(&format!("c{n}.fed")).unwrap();
         let scope = TokenScope::Cluster {
+            identities: NamespaceGrant::all(),
             name: Self::name(n),
             trust_domain,
             exports: NamespaceGrant::all(),

@@ -57,7 +57,8 @@ fn may_revoke(action: &Action) -> bool {
         | Action::OpenSession { .. }
         | Action::Lapse { .. }
         | Action::Close { .. }
-        | Action::Revive { .. } => false,
+        | Action::Revive { .. }
+        | Action::ExpireDrain { .. } => false,
     }
 }
 

@@ -78,6 +78,16 @@ fn describe(action: &Action) -> String {
         Action::Admin { action: AdminAction::RevokeUser { user, .. }, .. } => {
             format!("the revocation of {user}")
         }
+        Action::Admin { action: AdminAction::Drain { name, .. }, .. } => {
+            format!("the drain of cluster {name}")
+        }
+        Action::Admin { action: AdminAction::Undrain { name }, .. } => {
+            format!("the end of the drain of cluster {name}")
+        }
+        Action::ExpireDrain { cluster } => format!("the expiry of the drain of cluster {cluster}"),
+        Action::Admin { action: AdminAction::TransferOwnership { services, to }, .. } => {
+            format!("the transfer of {} services to cluster {to}", services.len())
+        }
         Action::Join { .. } | Action::Readmit { .. } => "a join by a cluster or server".to_owned(),
         Action::JoinByIssuer { proof, .. } => format!("a join by cluster {}", proof.cluster),
         Action::Renew { cluster, .. } => format!("the renewal of a certificate of cluster {cluster}"),

@@ -20,7 +20,7 @@ use sealane_api::routes::{
     LaggingProxies, ObjectAbsence, Rollout, RolloutCheck, RolloutRequest, RolloutState, SkipReason,
     SkippedSubject,
 };
-use sealane_core::compute::routing_owner;
+use sealane_core::command::ROUTES_VERSION;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Revision;
@@ -59,7 +59,7 @@ pub(super) async fn rollout(
         ask_agents(&serving, first.map(|cluster| (cluster.id, query.clone())).collect()).await?;
     let mut receivers: BTreeMap<String, (ClusterName, Vec<ClusterName>)> = BTreeMap::new();
     for service in travelling_services(&answers) {
-        let Some(owner) = routing_owner(&state, &service).map(|owner| owner.cluster) else { continue };
+        let Some(owner) = state.service_config(&service).owner.map(|owner| owner.cluster) else { continue };
         let names = importers(&state, &service, owner.id).into_iter().map(|cluster| cluster.name.clone());
         let names = names.filter(|name| !ignored.contains(name)).collect();
         receivers.insert(service.to_string(), (owner.name.clone(), names));
@@ -96,7 +96,7 @@ pub(super) async fn rollout(
         exports,
         source,
         generation: request.generation,
-        stores_routes: serving.supports_routes(),
+        stores_routes: serving.supports(ROUTES_VERSION),
     };
     let mut checks =
         check_documents(&facts, &documents, &controllers, &mut skipped).map_err(ApiErrorResponse::invalid)?;

@@ -93,6 +93,7 @@ impl Discovery for DiscoveryService {
                 answers: answers.clone(),
                 supports_long_names: false,
                 supports_routes: false,
+                supports_drains: false,
                 checkpoints,
             };
             tokio::select! {
@@ -127,6 +128,8 @@ struct WatchStreamHandler {
     supports_long_names: bool,
     /// Whether the agent keeps the routes in its view. Older agents ignore them.
     supports_routes: bool,
+    /// Whether the agent keeps the drains, identity grants, required policies and senders of routes in its view.
+    supports_drains: bool,
     checkpoints: CheckpointCache,
 }
 
@@ -188,8 +191,8 @@ impl WatchStreamHandler {
     async fn run(mut self) -> Result<(), Status> {
         let subscribe = self.read_subscribe().await?;
         let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has_feature(h, feature));
-        self.supports_long_names = has(hello::FEATURE_LONG_NAMES);
-        self.supports_routes = has(hello::FEATURE_ROUTES);
+        [self.supports_long_names, self.supports_routes, self.supports_drains] =
+            [hello::FEATURE_LONG_NAMES, hello::FEATURE_ROUTES, hello::FEATURE_DRAINS].map(has);
         let takes_server_list = has(hello::FEATURE_SERVER_LIST);
         let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::FEATURE_SUMMARIES));
         self.serving.check_disk_space()?;
@@ -333,8 +336,12 @@ impl WatchStreamHandler {
             (self.serving.federation, self.agent.id, env!("CARGO_PKG_VERSION"));
         let names = if self.supports_long_names { " with long names" } else { "" };
         let routes = if self.supports_routes { " with routes" } else { "" };
-        sha256(format!("view 3 of {federation} for cluster {cluster} by {version}{names}{routes}").as_bytes())
-            .to_vec()
+        let drains = if self.supports_drains { " with drains" } else { "" };
+        sha256(
+            format!("view 4 of {federation} for cluster {cluster} by {version}{names}{routes}{drains}")
+                .as_bytes(),
+        )
+        .to_vec()
     }
 
     async fn send(&self, kind: Kind) -> Result<(), Status> {

@@ -48,8 +48,8 @@ pub(super) struct ExportStreamHandler {
     agent_timeout: AgentTimeout,
     /// Whether the agent supports long cluster names, but was told that the federation does not yet.
     long_names_withheld: bool,
-    /// Whether the agent can send routes, but was told that the federation does not store them yet.
-    routes_withheld: bool,
+    /// The first command version with parts of exports that the agent can send, but was told that the federation does not store.
+    withheld_version: Option<u32>,
     leaderless: LeaderlessTimer,
 }
 
@@ -83,7 +83,7 @@ impl ExportStreamHandler {
             digests,
             agent_timeout: AgentTimeout::FiveSeconds,
             long_names_withheld: false,
-            routes_withheld: false,
+            withheld_version: None,
             leaderless: LeaderlessTimer::default(),
         }
     }
@@ -194,9 +194,9 @@ impl ExportStreamHandler {
                 "the federation now supports long cluster names: open a new session and send the importers again",
             ));
         }
-        if self.routes_withheld && self.serving.supports_routes() {
+        if self.withheld_version.is_some_and(|version| self.serving.supports(version)) {
             return Err(Status::aborted(
-                "the federation now stores routes: open a new session and send them",
+                "the federation now stores routes and policy names: open a new session and send them",
             ));
         }
         let machine = self.serving.replica.state();

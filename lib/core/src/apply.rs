@@ -11,11 +11,13 @@ mod authorization;
 mod capacity;
 mod catalog;
 mod draft;
+mod drain;
 mod endpoints;
 pub mod events;
 mod exports;
 mod issuer;
 mod join;
+mod ownership;
 mod profile;
 mod readmit;
 mod restore;
@@ -29,8 +31,10 @@ pub use profile::MAX_PROBES;
 pub use session::FENCE_PERIOD_MS;
 
 use crate::command::{Action, COMMAND_VERSION, Command};
+use crate::identity::FederationId;
+use crate::name::TrustDomain;
 use crate::reply::{Refusal, Reply};
-use crate::state::{CertificateRecord, RecordKey, State};
+use crate::state::{CatalogLimits, CertificateRecord, FederationMeta, RecordKey, State};
 use draft::StateDraft;
 use events::StateEvents;
 use std::collections::BTreeSet;
@@ -163,22 +167,30 @@ impl State {
     }
 }
 
+/// Takes the federation's command version from the command, not from this build: every replica must reach the same version.
+fn found(
+    meta: &mut FederationMeta,
+    federation: FederationId,
+    trust_domain: &TrustDomain,
+    limits: CatalogLimits,
+    version: u32,
+) -> Reply {
+    meta.federation = federation;
+    meta.trust_domain = trust_domain.clone();
+    meta.limits = limits;
+    meta.cluster_version = version.max(1);
+    // A new federation's revisions start at generation 1, unless an earlier recovery already set a generation.
+    meta.revision.generation += 1;
+    Reply::Done
+}
+
 fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, Refusal> {
     let by = command.principal.as_ref();
     users::check_not_revoked(&draft.state, by)?;
     match &command.action {
         Action::Found { federation, trust_domain, limits } => {
             authorization::server(by)?;
-            let meta = &mut draft.state.meta;
-            meta.federation = *federation;
-            meta.trust_domain = trust_domain.clone();
-            meta.limits = *limits;
-            // Take the federation's command version from the command, not from this build: every replica must reach the same
-            // version.
-            meta.cluster_version = command.min_version.max(1);
-            // A new federation's revisions start at generation 1, unless an earlier recovery already set a generation.
-            meta.revision.generation += 1;
-            Ok(Reply::Done)
+            Ok(found(&mut draft.state.meta, *federation, trust_domain, *limits, command.min_version))
         }
         Action::PutServer { id, address, status_address } => {
             authorization::this_server(by, *id)?;
@@ -242,6 +254,10 @@ fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, R
         Action::Revive { cluster, session } => {
             authorization::server(by)?;
             Ok(session::revive(draft, *cluster, *session))
+        }
+        Action::ExpireDrain { cluster } => {
+            authorization::server(by)?;
+            Ok(drain::expire(draft, *cluster))
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Commands of the Raft log. Only commands change the replicated state.
 
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId};
+use crate::model::drain::DrainSpec;
 use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
-use crate::model::service::Export;
+use crate::model::service::{Export, ExportProtection};
 use crate::model::trust_bundle::Bundle;
 use crate::name::{
     ClusterName, ClusterUid, EndpointId, Namespace, NetworkName, ServiceKey, Subject, TrustDomain,
@@ -38,7 +39,17 @@ use std::collections::BTreeSet;
 /// 9: a new session can resume the previous one ([`Action::OpenSession`]).
 ///
 /// 10: users can be operators.
-pub const COMMAND_VERSION: u32 = 10;
+///
+/// 11: clusters can be drained, and have an identity grant; the ownership of services is recorded; exports name AccessPolicies.
+pub const COMMAND_VERSION: u32 = 11;
+/// First command version with [drains](AdminAction::Drain).
+pub const DRAINS_VERSION: u32 = 11;
+/// First command version with the [identity grant](crate::state::Cluster::identities).
+pub const IDENTITY_GRANT_VERSION: u32 = 11;
+/// First command version that records [`ServiceOwnership`](crate::state::ServiceOwnership), and in which exports have
+/// [`protection`](crate::model::service::ExportSpec::protection) and their routes
+/// [`parent_subsets`](crate::model::routing::FederatedObject::parent_subsets).
+pub const OWNERSHIP_VERSION: u32 = 11;
 /// First command version that records and revokes operators.
 const OPERATORS_VERSION: u32 = 10;
 /// First command version in which a new session can resume the previous one.
@@ -217,6 +228,11 @@ pub enum Action {
         /// The session that sent the heartbeat.
         session: SessionId,
     },
+    /// Ends a cluster's drain if its time has passed. Ignored otherwise.
+    ExpireDrain {
+        /// The drained cluster.
+        cluster: ClusterId,
+    },
 }
 
 /// The claims of an issuer token, as attested by the server that verified it.
@@ -252,12 +268,34 @@ impl Action {
         match self {
             // A new federation starts at the command version of its first server.
             Action::Found { .. } => COMMAND_VERSION,
+            Action::ExpireDrain { .. }
+            | Action::Admin {
+                action:
+                    AdminAction::Drain { .. }
+                    | AdminAction::Undrain { .. }
+                    | AdminAction::AddCluster(AddCluster { drained: true, .. }),
+                ..
+            } => DRAINS_VERSION,
+            Action::Admin {
+                action:
+                    AdminAction::CreateToken { scope: TokenScope::Cluster { identities, .. }, .. }
+                    | AdminAction::AddCluster(AddCluster { identities: Some(identities), .. }),
+                ..
+            } if !identities.is_all() => IDENTITY_GRANT_VERSION,
+            Action::Admin { action: AdminAction::TransferOwnership { .. }, .. } => OWNERSHIP_VERSION,
+            Action::Catalog { changes, .. }
+                if changes.iter().any(|change| change.export_version() == OWNERSHIP_VERSION) =>
+            {
+                OWNERSHIP_VERSION
+            }
             Action::OpenSession { resume: Some(_), .. } => SESSION_RESUME_VERSION,
             Action::Admin {
                 action: AdminAction::AddUser { user, .. } | AdminAction::RevokeUser { user, .. },
                 ..
             } => user_role_version(user.role),
-            Action::Catalog { changes, .. } if changes.iter().any(CatalogChange::has_routes) => {
+            Action::Catalog { changes, .. }
+                if changes.iter().any(|change| change.export_version() == ROUTES_VERSION) =>
+            {
                 ROUTES_VERSION
             }
             Action::Admin {
@@ -289,6 +327,9 @@ impl Action {
                 AdminAction::CreateToken { scope: TokenScope::Cluster { name, .. }, .. }
                 | AdminAction::RemoveCluster { name }
                 | AdminAction::EndAdmission { name }
+                | AdminAction::Drain { name, .. }
+                | AdminAction::Undrain { name }
+                | AdminAction::TransferOwnership { to: name, .. }
                 | AdminAction::AddCluster(AddCluster { name, .. }) => name.is_long(),
                 AdminAction::CreateToken { .. }
                 | AdminAction::AddUser { .. }
@@ -301,10 +342,36 @@ impl Action {
     }
 }
 
+impl Export {
+    /// The lowest command version that stores the export's routes and policy names.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        let names_policies = self.spec.as_ref().is_ok_and(|spec| spec.protection.names().next().is_some());
+        match self.routing() {
+            objects if names_policies || objects.iter().any(|object| !object.parent_subsets.is_empty()) => {
+                OWNERSHIP_VERSION
+            }
+            [] => 1,
+            _ => ROUTES_VERSION,
+        }
+    }
+
+    /// Removes what a federation at command version `version` cannot store.
+    pub fn downgrade_to(&mut self, version: u32) {
+        let Ok(spec) = &mut self.spec else { return };
+        if version < ROUTES_VERSION {
+            spec.routing.clear();
+        }
+        if version < OWNERSHIP_VERSION {
+            *spec.protection = ExportProtection::default();
+            spec.routing.iter_mut().for_each(|object| object.parent_subsets.clear());
+        }
+    }
+}
+
 impl CatalogChange {
     /// Downgrades the change for a federation at command version `version`, because agents may be newer than the servers.
-    /// Before `DRAINING_VERSION`, a draining endpoint is simply not ready, and no endpoint is stray. Before
-    /// [`ROUTES_VERSION`], an export has no routes.
+    /// Before `DRAINING_VERSION`, a draining endpoint is simply not ready, and no endpoint is stray.
     #[must_use]
     pub fn downgrade_to(mut self, version: u32) -> Self {
         if let CatalogChange::PutEndpoints { endpoints, .. } = &mut self
@@ -314,16 +381,14 @@ impl CatalogChange {
                 (endpoint.draining, endpoint.stray) = (false, false);
             }
         }
-        if let CatalogChange::PutExport { export: Export { spec: Ok(spec), .. }, .. } = &mut self
-            && version < ROUTES_VERSION
-        {
-            spec.routing.clear();
+        if let CatalogChange::PutExport { export, .. } = &mut self {
+            export.downgrade_to(version);
         }
         self
     }
 
-    fn has_routes(&self) -> bool {
-        matches!(self, CatalogChange::PutExport { export, .. } if !export.routing().is_empty())
+    fn export_version(&self) -> u32 {
+        if let CatalogChange::PutExport { export, .. } = self { export.version() } else { 1 }
     }
 
     /// Whether the change sets endpoint flags that older servers do not support.
@@ -411,6 +476,25 @@ pub enum AdminAction {
         /// For a revocation that is replayed after a restore: the lowest generation that stays valid. `None` revokes all.
         below: Option<u32>,
     },
+    /// Drains a member, or replaces its drain. Refused if every other member is drained.
+    Drain {
+        /// The cluster's name.
+        name: ClusterName,
+        /// The settings.
+        spec: DrainSpec,
+    },
+    /// Ends a cluster's drain, if it has one. A cluster that has not joined yet will join undrained.
+    Undrain {
+        /// The cluster's name.
+        name: ClusterName,
+    },
+    /// Makes an exporter the owner of services. Then only its own routes, TrafficPolicy and required policy are in force.
+    TransferOwnership {
+        /// The services.
+        services: BTreeSet<ServiceKey>,
+        /// The new owner.
+        to: ClusterName,
+    },
 }
 
 /// The admission settings of a cluster that joins with tokens of its issuer.
@@ -426,6 +510,12 @@ pub struct AddCluster {
     /// The namespaces that the cluster may import into. `None` means the default, or the current grant if it is already a
     /// member.
     pub imports: Option<NamespaceGrant>,
+    /// The namespaces whose identities other clusters accept from the cluster. `None` means all, or the current grant if it
+    /// is already a member.
+    pub identities: Option<NamespaceGrant>,
+    /// Whether the cluster is drained. A declared admission drains or undrains a member only when this value changes, so that
+    /// it does not undo a later command.
+    pub drained: bool,
     /// The issuer that must sign the tokens.
     pub issuer: TokenIssuer,
     /// The subject that the tokens must have.

@@ -26,7 +26,7 @@ pub use endpoints::local_candidates;
 pub(crate) use import_relation::{check_export_visible, imports_from, imports_namespace};
 pub use importable::ImportCounter;
 pub use imports::{MergedExport, merge};
-pub use routing::{RoutingOwner, RoutingOwnerChange, routing_owner};
+pub use routing::RoutingOwnerChange;
 
 use crate::identity::ClusterId;
 use crate::model::service::{FailoverPriority, TrafficPolicy};

@@ -1,5 +1,6 @@
 //! The data that clusters publish: services, endpoints, gateways and trust bundles.
 
+pub mod drain;
 pub mod endpoint;
 pub mod foreign;
 pub mod routing;

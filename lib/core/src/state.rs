@@ -5,6 +5,7 @@
 //! snapshots and backups share one format.
 
 use crate::identity::{ClusterId, FederationId, InstanceId, ServerId, SessionId};
+use crate::model::drain::Drain;
 use crate::model::endpoint::{Gateway, Locality};
 use crate::model::service::Export;
 use crate::model::trust_bundle::Bundle;
@@ -18,6 +19,7 @@ mod admission;
 mod endpoint_set;
 mod export_usage;
 mod grant;
+mod ownership;
 mod query;
 mod records;
 mod shards;
@@ -29,6 +31,7 @@ pub use admission::{
 };
 pub use endpoint_set::{EndpointAttributes, EndpointSet, StoredEndpoint};
 pub use export_usage::ExportTally;
+pub use ownership::{Exporter, PolicyRequirement, ServiceConfig, ServiceOwnership};
 pub(crate) use query::{MEMBER_OVERHEAD_BYTES, NAMESPACE_OVERHEAD_BYTES};
 pub use records::RecordError;
 pub use shards::ServiceIndex;
@@ -58,6 +61,8 @@ pub struct State {
     /// The catalogs, as one shard per (service, exporting cluster). The key order makes a service's shards a contiguous
     /// range.
     pub shards: OrdMap<(ServiceKey, ClusterId), Arc<Shard>>,
+    /// The services whose configuration is not simply that of their oldest export.
+    pub ownership: OrdMap<ServiceKey, Arc<ServiceOwnership>>,
     /// The results of recent admin commands, which make retries idempotent.
     pub admin_results: OrdMap<AdminKey, Arc<AdminResult>>,
     /// Index: the current cluster ID for each name. Derived from `clusters`.
@@ -173,6 +178,8 @@ pub enum TokenScope {
         exports: NamespaceGrant,
         /// The namespaces that the cluster may import into.
         imports: NamespaceGrant,
+        /// The namespaces whose identities other clusters accept from the cluster.
+        identities: NamespaceGrant,
     },
     /// The token admits a federation server.
     Server {
@@ -217,6 +224,10 @@ pub struct Cluster {
     pub exports: NamespaceGrant,
     /// The namespaces that the cluster may import into.
     pub imports: NamespaceGrant,
+    /// The namespaces whose identities other clusters accept from this cluster.
+    pub identities: NamespaceGrant,
+    /// Set while the cluster is drained.
+    pub drain: Option<Arc<Drain>>,
     /// The time when the cluster joined.
     pub joined: Millis,
     /// SHA-256 of the public key that last enrolled or renewed, and the expiry of that certificate.
@@ -373,6 +384,8 @@ pub enum RecordKey {
     Admission(ClusterName),
     /// The key of an entry in [`State::users`].
     User(UserId),
+    /// The key of an entry in [`State::ownership`].
+    Ownership(ServiceKey),
 }
 
 /// One record of the state.
@@ -394,4 +407,6 @@ pub enum Record {
     Admission(Arc<Admission>),
     /// An administrator's or a reader's record.
     User(Arc<UserRecord>),
+    /// The ownership of a service, with its key.
+    Ownership(ServiceKey, Arc<ServiceOwnership>),
 }

@@ -6,6 +6,7 @@ pub mod histories;
 use crate::apply::ApplyOutcome;
 use crate::command::{Action, AddCluster, AdminAction, CatalogChange, Command, IssuerTokenProof};
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, SessionId, SpiffeId};
+use crate::model::drain::DrainSpec;
 use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
 use crate::model::routing::FederatedObject;
 use crate::model::service::{
@@ -75,6 +76,7 @@ pub fn spec(ports: Vec<Port>) -> ExportSpec {
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
         routing: Vec::new(),
+        protection: Default::default(),
     }
 }
 
@@ -95,6 +97,7 @@ pub fn federated(kind: &str, name: &str, summary: &str) -> FederatedObject {
         created: Millis(1),
         spec: format!("{summary:?}").into(),
         summary: summary.to_owned(),
+        parent_subsets: Default::default(),
     }
 }
 
@@ -151,6 +154,7 @@ pub fn scope(cluster: &str) -> TokenScope {
         trust_domain: domain(cluster),
         exports: NamespaceGrant::all(),
         imports: NamespaceGrant::all(),
+        identities: NamespaceGrant::all(),
     }
 }
 
@@ -162,6 +166,8 @@ pub fn added(cluster: &str) -> AddCluster {
         trust_domain: Some(domain(cluster)),
         exports: None,
         imports: None,
+        identities: None,
+        drained: false,
         issuer: TokenIssuer::Keys { name: None, keys: vec![key] },
         subject: "system:serviceaccount:sealane-system:sealane-agent".parse().unwrap(),
         declared: false,
@@ -345,6 +351,17 @@ impl TestFederation {
 
     pub fn remove(&mut self, cluster: &str) -> Reply {
         self.admin(AdminAction::RemoveCluster { name: name(cluster) })
+    }
+
+    pub fn drain(&mut self, cluster: &str, keep_percent: u8) -> Reply {
+        self.admin(AdminAction::Drain {
+            name: name(cluster),
+            spec: DrainSpec { keep_percent, ..DrainSpec::default() },
+        })
+    }
+
+    pub fn undrain(&mut self, cluster: &str) -> Reply {
+        self.admin(AdminAction::Undrain { name: name(cluster) })
     }
 
     pub fn import(&self, cluster: &str, service: &str) -> Option<Import> {

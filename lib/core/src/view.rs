@@ -8,12 +8,14 @@ mod unreached;
 pub use unreached::UnreachableReason;
 
 use crate::identity::{ClusterId, SpiffeId};
+use crate::model::drain::Drain;
 use crate::model::endpoint::{Gateway, GatewayAddress, Locality};
 use crate::model::routing::FederatedRouting;
 use crate::model::service::{InternalTrafficPolicy, IpFamily, Port, ServiceType, SessionAffinity, Tier};
 use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, EndpointId, Hostname, NetworkName, PortName, ServiceKey, TrustDomain};
 use crate::reply::Refusal;
+use crate::state::NamespaceGrant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ pub enum ViewKey {
     Import(ServiceKey),
     /// The status of a service that the cluster exports.
     Export(ServiceKey),
-    /// Another member cluster.
+    /// Another member cluster, or the cluster itself while it is drained.
     Peer(ClusterName),
 }
 
@@ -70,14 +72,14 @@ pub struct Import {
     pub labels: BTreeMap<String, String>,
     /// The exported annotations of the oldest export. Annotations of different exports are not merged.
     pub annotations: BTreeMap<String, String>,
-    /// The clusters that export the service, including withdrawn ones.
+    /// The clusters that export the service, including withdrawn ones, but not those that lack a required AccessPolicy.
     pub clusters: BTreeSet<ClusterName>,
     /// The possible targets for connections, best tier first, in a stable order.
     pub candidates: Vec<Candidate>,
     /// The exporting clusters that contribute no candidate although their endpoints are, or may be, ready, each with the
     /// reason.
     pub unreached: BTreeMap<ClusterName, UnreachableReason>,
-    /// The routes and the TrafficPolicy of the oldest export.
+    /// The routes and the TrafficPolicy that are in force.
     pub routing: Option<Arc<FederatedRouting>>,
 }
 
@@ -175,9 +177,13 @@ pub struct ExportStatus {
     /// Whether proxies skip the export's stray endpoints (addresses that belong to no pod): see
     /// [`crate::state::Shard::strict`].
     pub strict: bool,
-    /// For an export with routes or a TrafficPolicy: the cluster whose objects the importers get. `None` if the servers have
-    /// stored none for this export.
+    /// For an export with routes or a TrafficPolicy: the owner of the service. `None` if the servers have stored none for this
+    /// export.
     pub routing_owner: Option<ClusterName>,
+    /// Whether the export has routes or a TrafficPolicy, and all of them are in force. Older servers never set it.
+    pub is_routing_in_force: bool,
+    /// The AccessPolicy that the service requires of every exporter.
+    pub required_policy: Option<String>,
 }
 
 /// A property in which the exports of one service disagree (KEP-1645, conflict resolution).
@@ -254,6 +260,10 @@ pub struct Peer {
     pub imports_from_us: bool,
     /// Whether the peer cluster is live, suspect or withdrawn.
     pub standing: Standing,
+    /// The namespaces whose identities this cluster accepts from the peer.
+    pub identities: NamespaceGrant,
+    /// The drain of a partner, or of this cluster.
+    pub drain: Option<Arc<Drain>>,
 }
 
 impl Peer {

@@ -1,5 +1,6 @@
 //! Protobuf conversions for admissions, which let clusters join with tokens from their own issuers.
 
+use super::command::{identities, to_identities};
 use super::field::{check_max_len, hash, list, map, name, optional, optional_name, required, to_list};
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::store::v1 as wire;
@@ -76,6 +77,8 @@ impl Wire for AddCluster {
             trust_domain: self.trust_domain.as_ref().map(ToString::to_string),
             exports: self.exports.as_ref().map(Wire::to_wire),
             imports: self.imports.as_ref().map(Wire::to_wire),
+            identities: self.identities.as_ref().map(Wire::to_wire),
+            drained: self.drained,
             issuer: Some(self.issuer.to_wire()),
             subject: self.subject.to_string(),
             declared: self.declared,
@@ -88,6 +91,8 @@ impl Wire for AddCluster {
             trust_domain: optional_name(m.trust_domain.as_deref(), "trust_domain")?,
             exports: optional(m.exports, "exports")?,
             imports: optional(m.imports, "imports")?,
+            identities: optional(m.identities, "identities")?,
+            drained: m.drained,
             issuer: required(m.issuer, "issuer")?,
             subject: name(&m.subject, "subject")?,
             declared: m.declared,
@@ -104,6 +109,8 @@ impl Wire for Admission {
             trust_domain: self.trust_domain.to_string(),
             exports: Some(self.exports.to_wire()),
             imports: Some(self.imports.to_wire()),
+            identities: to_identities(&self.identities),
+            drained: self.drained,
             issuer: Some(self.issuer.to_wire()),
             subject: self.subject.to_string(),
             put: self.put,
@@ -119,6 +126,8 @@ impl Wire for Admission {
             trust_domain: name(&m.trust_domain, "trust_domain")?,
             exports: required(m.exports, "exports")?,
             imports: required(m.imports, "imports")?,
+            identities: identities(m.identities),
+            drained: m.drained,
             issuer: required(m.issuer, "issuer")?,
             subject: name(&m.subject, "subject")?,
             put: m.put,

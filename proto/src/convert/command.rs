@@ -94,18 +94,28 @@ impl Wire for NamespaceGrant {
     }
 }
 
+/// Encodes an identity grant. The default is left out, so that older builds can read the message.
+pub(super) fn to_identities(grant: &NamespaceGrant) -> Option<wire::Grant> {
+    (!grant.is_all()).then(|| grant.to_wire())
+}
+
+pub(super) fn identities(grant: Option<wire::Grant>) -> NamespaceGrant {
+    grant.map_or_else(NamespaceGrant::all, |grant| NamespaceGrant { namespaces: grant.namespaces })
+}
+
 impl Wire for TokenScope {
     type Message = wire::TokenScope;
 
     fn to_wire(&self) -> wire::TokenScope {
         use wire::token_scope::Kind;
         let kind = match self {
-            TokenScope::Cluster { name, trust_domain, exports, imports } => {
+            TokenScope::Cluster { name, trust_domain, exports, imports, identities } => {
                 Kind::Cluster(wire::ClusterScope {
                     name: name.to_string(),
                     trust_domain: trust_domain.to_string(),
                     exports: Some(exports.to_wire()),
                     imports: Some(imports.to_wire()),
+                    identities: to_identities(identities),
                 })
             }
             TokenScope::Server { id } => Kind::Server(id.0),
@@ -122,6 +132,7 @@ impl Wire for TokenScope {
                 trust_domain: name(&m.trust_domain, "cluster.trust_domain")?,
                 exports: required(m.exports, "cluster.exports")?,
                 imports: required(m.imports, "cluster.imports")?,
+                identities: identities(m.identities),
             }),
             // Accept server id 0 in a join token's scope: the command that creates the token carries 0, and the id is
             // assigned when the command is applied.
@@ -210,6 +221,7 @@ fn to_action(action: &Action) -> wire::command::Action {
         Action::Lapse { cluster, session } => Kind::Lapse(to_session_ref(*cluster, *session)),
         Action::Close { cluster, session } => Kind::Close(to_session_ref(*cluster, *session)),
         Action::Revive { cluster, session } => Kind::Revive(to_session_ref(*cluster, *session)),
+        Action::ExpireDrain { cluster } => Kind::ExpireDrain(cluster.0),
     }
 }
 
@@ -236,6 +248,17 @@ fn to_admin(action: &AdminAction) -> wire::admin::Action {
         AdminAction::RevokeUser { user, below } => {
             wire::admin::Action::RevokeUser(wire::RevokeUser { user: Some(user.to_wire()), below: *below })
         }
+        AdminAction::Drain { name, spec } => wire::admin::Action::Drain(wire::DrainCluster {
+            name: name.to_string(),
+            spec: Some(spec.to_wire()),
+        }),
+        AdminAction::Undrain { name } => wire::admin::Action::Undrain(name.to_string()),
+        AdminAction::TransferOwnership { services, to } => {
+            wire::admin::Action::TransferOwnership(wire::TransferOwnership {
+                services: to_list(services),
+                to: to.to_string(),
+            })
+        }
     }
 }
 
@@ -254,6 +277,7 @@ fn action(kind: wire::command::Action) -> Result<Action, InvalidMessage> {
         Kind::PutCapacity(m) => {
             Action::PutCapacity { id: server_id(m.server, "put_capacity.server")?, bytes: m.bytes }
         }
+        Kind::ExpireDrain(number) => Action::ExpireDrain { cluster: ClusterId(number) },
         Kind::RaiseVersion(version) => Action::RaiseVersion { version },
         Kind::RemoveServer(number) => Action::RemoveServer { id: server_id(number, "remove_server")? },
         Kind::Admin(m) => Action::Admin {
@@ -331,5 +355,13 @@ fn admin(action: wire::admin::Action) -> Result<AdminAction, InvalidMessage> {
         wire::admin::Action::RevokeUser(m) => {
             AdminAction::RevokeUser { user: required(m.user, "revoke_user.user")?, below: m.below }
         }
+        wire::admin::Action::Drain(m) => {
+            AdminAction::Drain { name: name(&m.name, "drain.name")?, spec: required(m.spec, "drain.spec")? }
+        }
+        wire::admin::Action::Undrain(text) => AdminAction::Undrain { name: name(&text, "undrain")? },
+        wire::admin::Action::TransferOwnership(m) => AdminAction::TransferOwnership {
+            services: list(m.services, "transfer_ownership.services")?.into_iter().collect(),
+            to: name(&m.to, "transfer_ownership.to")?,
+        },
     })
 }

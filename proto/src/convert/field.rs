@@ -1,8 +1,10 @@
 //! Validation of single fields: names, numbers, addresses, hashes and lists.
 
 use super::{InvalidMessage, Wire};
+use crate::types::v1::Namespaces;
 use sealane_core::name::NameError;
 use sealane_core::state::Hash;
+use sealane_core::state::NamespaceGrant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -160,7 +162,7 @@ pub fn names<T: FromStr<Err = NameError> + Ord>(
 }
 
 /// Converts names to strings.
-pub(crate) fn texts<'a, T: ToString + 'a>(names: impl IntoIterator<Item = &'a T>) -> Vec<String> {
+pub fn texts<'a, T: ToString + 'a>(names: impl IntoIterator<Item = &'a T>) -> Vec<String> {
     names.into_iter().map(ToString::to_string).collect()
 }
 
@@ -191,4 +193,16 @@ pub(crate) fn check_max_len<T>(values: &[T], max: usize, field: &str) -> Result<
         return Ok(());
     }
     Err(InvalidMessage::new(field, format!("has {} entries, more than {max}", values.len())))
+}
+
+/// Encodes an identity grant for a view or a proxy. The default is left out.
+#[must_use]
+pub fn to_identity_patterns(grant: &NamespaceGrant) -> Option<Namespaces> {
+    (!grant.is_all()).then(|| Namespaces { names: grant.namespaces.clone() })
+}
+
+/// Decodes what [`to_identity_patterns`] encodes.
+#[must_use]
+pub fn identity_patterns(patterns: Option<Namespaces>) -> NamespaceGrant {
+    patterns.map_or_else(NamespaceGrant::all, |patterns| NamespaceGrant { namespaces: patterns.names })
 }

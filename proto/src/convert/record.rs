@@ -1,6 +1,6 @@
 //! Conversions of state records, as held in the store and in snapshots.
 
-use super::command::{check_min_version, server_id};
+use super::command::{check_min_version, identities, server_id, to_identities};
 use super::endpoint::shared;
 use super::field::{
     hash, id, inner, list, map, name, names, optional, optional_name, required, texts, to_list,
@@ -8,10 +8,13 @@ use super::field::{
 use super::shard::{shard, to_shard};
 use super::{InvalidMessage, Wire, WireEnum};
 use crate::store::v1 as wire;
+use sealane_core::command::OWNERSHIP_VERSION;
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, SessionId};
+use sealane_core::name::ServiceKey;
 use sealane_core::state::{
     AdminKey, AdminResult, CertificateRecord, Cluster, FederationMeta, JoinTokenRecord, Lane, LaneVerdict,
-    Lease, Record, RecordKey, ServerRecord, Session, TokenConsumption, TokenScope, UserRole,
+    Lease, PolicyRequirement, Record, RecordKey, ServerRecord, ServiceOwnership, Session, TokenConsumption,
+    TokenScope, UserRole,
 };
 use sealane_core::time::Millis;
 use std::sync::Arc;
@@ -31,12 +34,21 @@ use std::sync::Arc;
 /// Version 7 added grouped endpoints.
 ///
 /// Version 8 added operators.
-pub(super) const RECORD_VERSION: u32 = 8;
+///
+/// Version 9 added drains, identity grants, the ownership of services, and the policy names of exports.
+pub(super) const RECORD_VERSION: u32 = 9;
 
 /// The lowest record format version that can represent this record. Using it lets older builds read every record that needs
 /// no newer field.
 fn min_record_version(record: &Record) -> u32 {
     match record {
+        Record::Ownership(..) => 9,
+        Record::Cluster(cluster) if cluster.drain.is_some() || !cluster.identities.is_all() => 9,
+        Record::Admission(admission) if admission.drained || !admission.identities.is_all() => 9,
+        Record::Token(token) if matches!(&token.scope, TokenScope::Cluster { identities, .. } if !identities.is_all()) => {
+            9
+        }
+        Record::Shard(_, _, shard) if shard.export.version() == OWNERSHIP_VERSION => 9,
         Record::Cluster(cluster) if cluster.generation > 0 => 3,
         Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,
         Record::Server(server) if server.capacity > 0 => 3,
@@ -67,6 +79,7 @@ impl Wire for RecordKey {
             RecordKey::AdminResult(at) => Kind::AdminResult(at.0),
             RecordKey::Admission(name) => Kind::Admission(name.to_string()),
             RecordKey::User(id) => Kind::User(id.to_wire()),
+            RecordKey::Ownership(service) => Kind::Ownership(service.to_wire()),
         };
         wire::RecordKey { kind: Some(kind) }
     }
@@ -82,6 +95,7 @@ impl Wire for RecordKey {
             Kind::AdminResult(number) => RecordKey::AdminResult(AdminKey(number)),
             Kind::Admission(text) => RecordKey::Admission(name(&text, "admission")?),
             Kind::User(m) => RecordKey::User(inner(m, "user")?),
+            Kind::Ownership(m) => RecordKey::Ownership(inner(m, "ownership")?),
         })
     }
 }
@@ -105,6 +119,7 @@ impl Wire for Record {
             }),
             Record::Admission(admission) => Kind::Admission(admission.to_wire()),
             Record::User(user) => Kind::User(user.to_wire()),
+            Record::Ownership(service, record) => Kind::Ownership(to_ownership(service, record)),
         };
         wire::Record { min_version: min_record_version(self), kind: Some(kind) }
     }
@@ -128,8 +143,31 @@ impl Wire for Record {
             ),
             Kind::Admission(m) => Record::Admission(shared(m, "admission")?),
             Kind::User(m) => Record::User(shared(m, "user")?),
+            Kind::Ownership(m) => ownership(m).map_err(|e| e.within("ownership"))?,
         })
     }
+}
+
+fn to_ownership(service: &ServiceKey, record: &ServiceOwnership) -> wire::Ownership {
+    let requirement =
+        |r: &PolicyRequirement| wire::PolicyRequirement { policy: r.policy.clone(), set_by: r.set_by.0 };
+    wire::Ownership {
+        service: Some(service.to_wire()),
+        precedence: record.precedence.iter().map(|id| id.0).collect(),
+        retained: to_list(&record.retained),
+        requirement: record.requirement.as_ref().map(requirement),
+    }
+}
+
+fn ownership(m: wire::Ownership) -> Result<Record, InvalidMessage> {
+    let record = ServiceOwnership {
+        precedence: m.precedence.into_iter().map(ClusterId).collect(),
+        retained: list(m.retained, "retained")?,
+        requirement: m
+            .requirement
+            .map(|m| PolicyRequirement { policy: m.policy, set_by: ClusterId(m.set_by) }),
+    };
+    Ok(Record::Ownership(required(m.service, "service")?, Arc::new(record)))
 }
 
 impl Wire for FederationMeta {
@@ -221,6 +259,8 @@ impl Wire for Cluster {
             trust_domain: self.trust_domain.to_string(),
             exports: Some(self.exports.to_wire()),
             imports: Some(self.imports.to_wire()),
+            identities: to_identities(&self.identities),
+            drain: self.drain.as_deref().map(Wire::to_wire),
             joined_ms: self.joined.0,
             certificate_key: self.certificate.key.to_vec(),
             certificate_not_after_ms: self.certificate.not_after.0,
@@ -246,6 +286,8 @@ impl Wire for Cluster {
             uid: optional_name(m.uid.as_deref(), "uid")?,
             exports: required(m.exports, "exports")?,
             imports: required(m.imports, "imports")?,
+            identities: identities(m.identities),
+            drain: optional(m.drain, "drain")?.map(Arc::new),
             joined: Millis(m.joined_ms),
             certificate: CertificateRecord {
                 key: hash(&m.certificate_key, "certificate_key")?,

@@ -3,7 +3,7 @@
 use super::field;
 use crate::types::v1 as wire;
 use crate::{InvalidMessage, Wire};
-use sealane_core::model::routing::{FederatedObject, FederatedRouting};
+use sealane_core::model::routing::{FederatedObject, FederatedRouting, RouteSender};
 use sealane_core::time::Millis;
 
 impl Wire for FederatedObject {
@@ -17,11 +17,12 @@ impl Wire for FederatedObject {
             created_ms: self.created.0,
             spec: self.spec.to_string(),
             summary: self.summary.clone(),
+            parent_subsets: field::texts(&self.parent_subsets),
         }
     }
 
     fn from_wire(m: wire::FederatedObject) -> Result<Self, InvalidMessage> {
-        let wire::FederatedObject { kind, name, generation, created_ms, spec, summary } = m;
+        let wire::FederatedObject { kind, name, generation, created_ms, spec, summary, parent_subsets } = m;
         Ok(FederatedObject {
             kind,
             name,
@@ -29,6 +30,7 @@ impl Wire for FederatedObject {
             created: Millis(created_ms),
             spec: spec.into(),
             summary,
+            parent_subsets: field::names(&parent_subsets, "parent_subsets")?,
         })
     }
 }
@@ -40,6 +42,7 @@ impl Wire for FederatedRouting {
         wire::FederatedRouting {
             cluster: self.cluster.to_string(),
             objects: field::to_list(&self.objects),
+            senders: field::to_list(&self.senders),
             unready: self.unready.iter().map(|(cluster, count)| (cluster.to_string(), *count)).collect(),
         }
     }
@@ -49,7 +52,20 @@ impl Wire for FederatedRouting {
         Ok(FederatedRouting {
             cluster: field::name(&m.cluster, "cluster")?,
             objects: field::list(m.objects, "objects")?,
+            senders: field::list(m.senders, "senders")?,
             unready: unready.collect::<Result<_, InvalidMessage>>()?,
         })
+    }
+}
+
+impl Wire for RouteSender {
+    type Message = wire::RouteSender;
+
+    fn to_wire(&self) -> wire::RouteSender {
+        wire::RouteSender { cluster: self.cluster.to_string(), objects: self.objects.clone() }
+    }
+
+    fn from_wire(m: wire::RouteSender) -> Result<Self, InvalidMessage> {
+        Ok(RouteSender { cluster: field::name(&m.cluster, "cluster")?, objects: m.objects })
     }
 }

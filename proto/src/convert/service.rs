@@ -4,8 +4,8 @@ use super::field::{name, names, port, texts, to_list};
 use super::{InvalidMessage, Wire, WireEnum, field, wire_enum};
 use crate::types::v1 as wire;
 use sealane_core::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, InvalidExportReason as NotExported, IpFamily, Port, Protocol,
-    ServiceType, SessionAffinity, TrafficPolicy,
+    Export, ExportProtection, ExportSpec, InternalTrafficPolicy, InvalidExportReason as NotExported,
+    IpFamily, Port, Protocol, ServiceType, SessionAffinity, TrafficPolicy,
 };
 use sealane_core::name::ServiceKey;
 use sealane_core::time::{Millis, Revision};
@@ -84,6 +84,8 @@ impl Wire for ExportSpec {
             labels: self.labels.clone(),
             annotations: self.annotations.clone(),
             routing: to_list(&self.routing),
+            required_policy: self.protection.required_policy.clone(),
+            enforced_policies: texts(&self.protection.enforced_policies),
         }
     }
 
@@ -102,6 +104,10 @@ impl Wire for ExportSpec {
             labels: m.labels,
             annotations: m.annotations,
             routing: field::list(m.routing, "routing")?,
+            protection: Box::new(ExportProtection {
+                required_policy: m.required_policy,
+                enforced_policies: m.enforced_policies.into_iter().collect(),
+            }),
         })
     }
 }

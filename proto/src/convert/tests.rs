@@ -193,6 +193,11 @@ proptest! {
     #[test]
     fn older_builds_read_values_without_new_features(value in strategies::record()) {
         let needs = match &value {
+            Record::Ownership(..) => 9,
+            Record::Cluster(cluster) if cluster.drain.is_some() || !cluster.identities.is_all() => 9,
+            Record::Admission(admission) if admission.drained || !admission.identities.is_all() => 9,
+            Record::Token(token) if matches!(&token.scope, TokenScope::Cluster { identities, .. } if !identities.is_all()) => 9,
+            Record::Shard(_, _, shard) if shard.export.version() == 11 => 9,
             Record::Cluster(cluster) if cluster.generation > 0 => 3,
             Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,
             Record::Server(server) if server.capacity > 0 => 3,

@@ -32,7 +32,8 @@ wire_enum!(
         NotAllowed,
         NoSidecar,
         KeptLocal,
-        LaneDown
+        LaneDown,
+        MissingPolicy
     ]
 );
 wire_enum!(Standing, wire::Standing, [Live, Suspect, Withdrawn]);
@@ -173,6 +174,7 @@ fn legacy_reason(why: UnreachableReason) -> UnreachableReason {
         | UnreachableReason::NoProxy
         | UnreachableReason::NotAllowed
         | UnreachableReason::NoSidecar
+        | UnreachableReason::MissingPolicy
         | UnreachableReason::KeptLocal => UnreachableReason::NoGateway,
     }
 }
@@ -301,6 +303,8 @@ impl Wire for ExportStatus {
             importers: texts(&self.importers),
             strict: self.strict,
             routing_owner: self.routing_owner.as_ref().map(ToString::to_string),
+            routing_in_force: self.is_routing_in_force,
+            required_policy: self.required_policy.clone(),
         }
     }
 
@@ -312,6 +316,8 @@ impl Wire for ExportStatus {
             importers: names(&m.importers, "importers")?,
             strict: m.strict,
             routing_owner: super::field::optional_name(m.routing_owner.as_deref(), "routing_owner")?,
+            is_routing_in_force: m.routing_in_force,
+            required_policy: m.required_policy,
         })
     }
 }
@@ -343,6 +349,8 @@ impl Wire for Peer {
             exports_to_us: self.exports_to_us,
             imports_from_us: self.imports_from_us,
             standing: self.standing.to_number(),
+            identities: super::field::to_identity_patterns(&self.identities),
+            drain: self.drain.as_deref().map(Wire::to_wire),
         }
     }
 
@@ -358,6 +366,8 @@ impl Wire for Peer {
             exports_to_us: m.exports_to_us,
             imports_from_us: m.imports_from_us,
             standing: Standing::from_number(m.standing, "standing")?,
+            identities: super::field::identity_patterns(m.identities),
+            drain: optional(m.drain, "drain")?.map(Arc::new),
         })
     }
 }

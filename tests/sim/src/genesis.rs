@@ -28,6 +28,7 @@ pub(super) fn admin() -> Result<Principal, NameError> {
 fn scope(cluster: &str) -> Result<TokenScope, NameError> {
     let (exports, imports) = (NamespaceGrant::all(), NamespaceGrant::all());
     Ok(TokenScope::Cluster {
+        identities: NamespaceGrant::all(),
         name: ClusterName::parse(cluster)?,
         trust_domain: domain(cluster)?,
         exports,

@@ -451,6 +451,7 @@ pub(super) fn spec() -> ExportSpec {
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
         routing: Vec::new(),
+        protection: Default::default(),
     }
 }
 

@@ -10,6 +10,7 @@ use sealane_proto::hello::FEATURE_ROUTES;
 
 fn canary() -> FederatedObject {
     FederatedObject {
+        parent_subsets: Default::default(),
         kind: "HTTPRoute".to_owned(),
         name: "canary".to_owned(),
         generation: 3,

@@ -14,6 +14,8 @@ fn key(n: u32) -> ViewKey {
 /// A test view item: a peer cluster whose cluster id is `value`.
 fn item(n: u32, value: u64) -> ViewItem {
     ViewItem::Peer(Arc::new(Peer {
+        identities: sealane_core::state::NamespaceGrant::all(),
+        drain: None,
         id: ClusterId(value),
         name: name(n),
         trust_domain: TrustDomain::parse("x").unwrap(),

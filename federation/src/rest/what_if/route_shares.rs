@@ -6,7 +6,8 @@ use crate::rest::routes::{ask_agents, confirmed, importers, limited};
 use crate::summaries::ReplicaAnswers;
 use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument, SentObjects, Simulation};
 use sealane_api::routes::SharesChange;
-use sealane_core::compute::{RoutingOwnerChange, routing_owner};
+use sealane_core::command::ROUTES_VERSION;
+use sealane_core::compute::RoutingOwnerChange;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, State};
@@ -67,12 +68,12 @@ pub(super) async fn simulate(
     let mut received: BTreeMap<ClusterId, Vec<SentObjects>> = BTreeMap::new();
     for sent in sent {
         let Ok(service) = ServiceKey::parse(&sent.service) else { continue };
-        match routing_owner(state, &service).map(|owner| owner.cluster) {
+        match state.service_config(&service).owner.map(|owner| owner.cluster) {
             Some(owner) if owner.id != source.id => shares.warnings.push(format!(
                 "the objects for {service} would not apply federation-wide, and would show Conflicted: {} has the oldest export",
                 owner.name
             )),
-            Some(_) if !serving.supports_routes() => shares.warnings.push(format!(
+            Some(_) if !serving.supports(ROUTES_VERSION) => shares.warnings.push(format!(
                 "the objects for {service} would not apply federation-wide before `sealane server raise-version`"
             )),
             _ => {

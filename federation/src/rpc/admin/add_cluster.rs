@@ -67,6 +67,8 @@ fn parse_add_cluster(request: pb::AddClusterRequest) -> Result<AddCluster, Statu
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let trust_domain = text(&request.trust_domain);
     Ok(AddCluster {
+        identities: None,
+        drained: false,
         name: field::name(&request.name, "name").map_err(|e| invalid(&e))?,
         trust_domain: field::optional_name(trust_domain.as_deref(), "trust_domain")
             .map_err(|e| invalid(&e))?,

@@ -81,7 +81,7 @@ fn new_cluster_scope(
     let trust_domain = field::name(&domain, "cluster.trust_domain").map_err(|e| invalid(&e))?;
     let (exports, imports) =
         (grant(stated.exports, NamespaceGrant::exports), grant(stated.imports, NamespaceGrant::all));
-    Ok(TokenScope::Cluster { name, trust_domain, exports, imports })
+    Ok(TokenScope::Cluster { name, trust_domain, exports, imports, identities: NamespaceGrant::all() })
 }
 
 /// Builds a namespace grant. An empty list means the default grant.

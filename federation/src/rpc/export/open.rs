@@ -6,6 +6,7 @@ use crate::context::ServerContext;
 use crate::lease::HEARTBEAT_INTERVAL;
 use crate::rpc::{AuthenticatedAgent, invalid, refused, unexpected};
 use sealane_core::command::Action;
+use sealane_core::command::{OWNERSHIP_VERSION, ROUTES_VERSION};
 use sealane_core::identity::{InstanceId, SessionId};
 use sealane_core::reply::{Reply, SessionError};
 use sealane_core::state::Session;
@@ -73,7 +74,10 @@ impl ExportStreamHandler {
         let agent_has = |feature| theirs.is_some_and(|theirs| hello::has_feature(theirs, feature));
         let is_withheld = |feature| agent_has(feature) && !hello::has_feature(&ours, feature);
         self.long_names_withheld = is_withheld(hello::FEATURE_LONG_NAMES);
-        self.routes_withheld = is_withheld(hello::FEATURE_ROUTES);
+        let versions =
+            [(hello::FEATURE_ROUTES, ROUTES_VERSION), (hello::FEATURE_OWNERSHIP, OWNERSHIP_VERSION)];
+        self.withheld_version =
+            versions.into_iter().find(|(feature, _)| is_withheld(feature)).map(|(_, version)| version);
         if agent_has(hello::FEATURE_ADMISSION_QUEUE) {
             self.agent_timeout = AgentTimeout::ServerSilence;
         }

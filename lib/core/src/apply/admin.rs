@@ -1,8 +1,8 @@
-//! Admin commands: tokens and cluster removal. Each runs at most once per idempotency key, however late the retry: the
+//! Admin commands. Each runs at most once per idempotency key, however late the retry: the
 //! latest replies are cached, and commands issued before the oldest cached one are refused.
 
 use super::draft::StateDraft;
-use super::{issuer, join, readmit, users};
+use super::{drain, issuer, join, ownership, readmit, users};
 use crate::apply::events::ClusterFact;
 use crate::command::{ADMIN_CLOCK_SKEW_WINDOW_MS, AdminAction, issued_at};
 use crate::identity::{ClusterId, ServerId};
@@ -66,10 +66,13 @@ fn run(draft: &mut StateDraft, by: &ServiceAccount, action: &AdminAction) -> Res
     match action {
         AdminAction::CreateToken { hash, scope, expires } => create_token(draft, *hash, scope, *expires),
         AdminAction::RemoveCluster { name } => remove_cluster(draft, name),
-        AdminAction::AddCluster(add) => issuer::add(draft, add),
+        AdminAction::AddCluster(add) => issuer::add(draft, by, add),
         AdminAction::EndAdmission { name } => issuer::end_declared_admission(draft, name),
         AdminAction::AddUser { user, certificate } => users::add(draft, by, user, *certificate),
         AdminAction::RevokeUser { user, below } => users::revoke(draft, by, user, *below),
+        AdminAction::Drain { name, spec } => drain::start(draft, by, name, spec),
+        AdminAction::Undrain { name } => drain::end(draft, name),
+        AdminAction::TransferOwnership { services, to } => ownership::transfer(draft, services, to),
     }
 }
 
@@ -97,9 +100,8 @@ fn create_token(
         return Err(Refusal::new(RefusalCode::Invalid, rule));
     }
     let scope = match scope {
-        TokenScope::Cluster { name, trust_domain, exports, imports } => {
-            validate_grant(exports)?;
-            validate_grant(imports)?;
+        TokenScope::Cluster { name, trust_domain, exports, imports, identities } => {
+            [exports, imports, identities].into_iter().try_for_each(validate_grant)?;
             join::check_name_available(&draft.state, name, trust_domain)?;
             issuer::check_no_admission(&draft.state, name)?;
             scope.clone()
@@ -182,6 +184,7 @@ fn remove_cluster(draft: &mut StateDraft, name: &ClusterName) -> Result<Reply, R
         draft.state.by_trust_domain.remove(&cluster.trust_domain);
         draft.events.lanes.extend(cluster.lanes.keys().map(|target| (id, *target)));
     }
+    ownership::forget(draft, id);
     draft.dirty.insert(RecordKey::Cluster(id));
     draft.events.fact(id, ClusterFact::Membership);
     Ok(Reply::Done)

@@ -1,11 +1,11 @@
 //! An uncommitted change: a structurally shared copy of the state, its dirty records and its events.
 
 use crate::apply::events::{ClusterFact, ShardEvent, StateEvents};
-use crate::command::GROUPED_ENDPOINTS_VERSION;
+use crate::command::{GROUPED_ENDPOINTS_VERSION, OWNERSHIP_VERSION};
 use crate::identity::ClusterId;
 use crate::name::ServiceKey;
 use crate::reply::Refusal;
-use crate::state::{Cluster, RecordKey, Shard, State};
+use crate::state::{Cluster, RecordKey, ServiceOwnership, Shard, State};
 use crate::time::Millis;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,15 +71,49 @@ impl StateDraft {
         Shard { changed: meta.revision, grouped: meta.cluster_version >= GROUPED_ENDPOINTS_VERSION, ..shard }
     }
 
+    /// Adds or replaces a shard. `export` says whether its export changed, and not only its endpoints.
     pub(super) fn put_shard(&mut self, service: &ServiceKey, cluster: ClusterId, shard: Shard, export: bool) {
-        let before = self.state.set_shard(service, cluster, Some(Arc::new(shard)));
-        self.note_shard(service, cluster, ShardEvent { existed: before.is_some(), export });
+        let put = |draft: &mut Self| {
+            let before = draft.state.set_shard(service, cluster, Some(Arc::new(shard)));
+            draft.note_shard(service, cluster, ShardEvent { existed: before.is_some(), export });
+        };
+        if export { self.update_ownership(service, cluster, put) } else { put(self) }
     }
 
     pub(super) fn remove_shard(&mut self, service: &ServiceKey, cluster: ClusterId) {
-        if self.state.set_shard(service, cluster, None).is_some() {
-            self.note_shard(service, cluster, ShardEvent { existed: true, export: true });
+        self.update_ownership(service, cluster, |draft| {
+            if draft.state.set_shard(service, cluster, None).is_some() {
+                draft.note_shard(service, cluster, ShardEvent { existed: true, export: true });
+            }
+        });
+    }
+
+    /// Makes a change that concerns one cluster's export of a service, and records what stays in force.
+    pub(super) fn update_ownership(
+        &mut self,
+        service: &ServiceKey,
+        cluster: ClusterId,
+        change: impl FnOnce(&mut Self),
+    ) {
+        if self.state.meta.cluster_version < OWNERSHIP_VERSION {
+            return change(self);
         }
+        let before = self.state.config_before_change(service, cluster);
+        change(self);
+        self.set_ownership(service, self.state.next_ownership(service, before));
+    }
+
+    pub(super) fn set_ownership(&mut self, service: &ServiceKey, record: ServiceOwnership) {
+        let record = (record != ServiceOwnership::default()).then(|| Arc::new(record));
+        if self.state.ownership.get(service) == record.as_ref() {
+            return;
+        }
+        match record {
+            Some(record) => self.state.ownership.insert(service.clone(), record),
+            None => self.state.ownership.remove(service),
+        };
+        self.dirty.insert(RecordKey::Ownership(service.clone()));
+        self.events.ownership.insert(service.clone());
     }
 
     fn note_shard(&mut self, service: &ServiceKey, cluster: ClusterId, event: ShardEvent) {

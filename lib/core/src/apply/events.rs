@@ -16,6 +16,8 @@ pub struct StateEvents {
     /// The lanes (paths between clusters) whose health check verdict was added, changed or removed, as (reporting cluster,
     /// target cluster).
     pub lanes: BTreeSet<(ClusterId, ClusterId)>,
+    /// The services whose [`ServiceOwnership`](crate::state::ServiceOwnership) changed.
+    pub ownership: BTreeSet<ServiceKey>,
 }
 
 /// A change to a shard: one cluster's export of one service, with its endpoints.
@@ -46,13 +48,18 @@ pub enum ClusterFact {
     Interest,
     /// The cluster's lease state.
     Lease,
+    /// The cluster's drain.
+    Drain,
 }
 
 impl StateEvents {
     /// Whether nothing changed that a view could depend on.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.shards.is_empty() && self.clusters.is_empty() && self.lanes.is_empty()
+        self.shards.is_empty()
+            && self.clusters.is_empty()
+            && self.lanes.is_empty()
+            && self.ownership.is_empty()
     }
 
     /// Merges in the change events of the next command, so that views are recomputed once per batch of commands.
@@ -64,6 +71,7 @@ impl StateEvents {
             self.clusters.entry(cluster).or_default().extend(facts);
         }
         self.lanes.extend(next.lanes);
+        self.ownership.extend(next.ownership);
     }
 
     pub(crate) fn shard(&mut self, service: ServiceKey, cluster: ClusterId, event: ShardEvent) {

@@ -5,7 +5,7 @@ use super::draft::StateDraft;
 use crate::command::STRICT_EXPORTS_VERSION;
 use crate::identity::ClusterId;
 use crate::model::routing::{FederatedObject, MAX_FEDERATED_BYTES};
-use crate::model::service::{Export, ExportSpec, Port};
+use crate::model::service::{Export, ExportSpec, MAX_ENFORCED_POLICIES, Port};
 use crate::name::ServiceKey;
 use crate::reply::{Refusal, RefusalCode};
 use crate::state::{CatalogLimits, Cluster, EndpointSet, Shard};
@@ -118,6 +118,14 @@ fn validate_export(service: &ServiceKey, export: &Export, limits: &CatalogLimits
 fn validate_spec(service: &ServiceKey, spec: &ExportSpec, limits: &CatalogLimits) -> Result<(), Refusal> {
     validate_ports(service, &spec.ports, limits)?;
     validate_routing(service, &spec.routing)?;
+    let protection = &spec.protection;
+    if protection.enforced_policies.len() > MAX_ENFORCED_POLICIES
+        || protection.names().any(|name| name.len() > MAX_TEXT_BYTES)
+    {
+        return Err(invalid(format!(
+            "the export of {service} may name at most {MAX_ENFORCED_POLICIES} AccessPolicies, each with at most {MAX_TEXT_BYTES} bytes"
+        )));
+    }
     let maps = [&spec.labels, &spec.annotations];
     let bytes: usize =
         maps.iter().flat_map(|map| map.iter()).map(|(key, value)| key.len() + value.len()).sum();
@@ -147,7 +155,11 @@ fn validate_routing(service: &ServiceKey, objects: &[FederatedObject]) -> Result
         return refuse(format!("have {bytes} bytes; at most {MAX_FEDERATED_BYTES} are allowed"));
     }
     let mut names = BTreeSet::new();
-    for FederatedObject { kind, name, summary, .. } in objects {
+    for FederatedObject { kind, name, summary, spec, parent_subsets, .. } in objects {
+        // Each is named in the spec, which bounds their size.
+        if parent_subsets.iter().map(|backend| backend.as_str().len()).sum::<usize>() > spec.len() {
+            return refuse(format!("list more backends than {kind:?} {name:?} has"));
+        }
         if [kind, name].iter().any(|text| text.is_empty() || text.len() > MAX_TEXT_BYTES) {
             return refuse(format!("each need a kind and a name of 1 to {MAX_TEXT_BYTES} bytes"));
         }

@@ -7,11 +7,12 @@
 use super::admin::validate_grant;
 use super::capacity;
 use super::draft::StateDraft;
-use super::join;
+use super::{drain, join};
 use crate::apply::events::ClusterFact;
 use crate::command::{AddCluster, IssuerTokenProof};
 use crate::identity::ClusterId;
-use crate::name::{ClusterName, ClusterUid, TrustDomain};
+use crate::model::drain::Drain;
+use crate::name::{ClusterName, ClusterUid, ServiceAccount, TrustDomain};
 use crate::reply::{ClusterUidMismatch, JoinOutcome, Refusal, RefusalCode, Reply};
 use crate::state::{
     Admission, CertificateRecord, Cluster, Hash, MEMBER_OVERHEAD_BYTES, NamespaceGrant, RecordKey, State,
@@ -26,7 +27,7 @@ const MAX_ADMISSIONS: usize = 10_000;
 const MAX_USED_TOKENS: usize = 64;
 
 /// Creates or updates a cluster's admission, which allows it to join with its own ServiceAccount tokens.
-pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Refusal> {
+pub(super) fn add(draft: &mut StateDraft, by: &ServiceAccount, add: &AddCluster) -> Result<Reply, Refusal> {
     if let Some(flaw) = add.issuer.validation_error() {
         return Err(Refusal::new(RefusalCode::Invalid, flaw));
     }
@@ -38,10 +39,18 @@ pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Ref
         return Err(Refusal::new(RefusalCode::Invalid, rule));
     }
     let member = draft.state.cluster_named(&add.name).cloned();
-    let (trust_domain, exports, imports) = match &member {
+    let (trust_domain, [exports, imports, identities]) = match &member {
         Some(member) => existing_member_settings(member, add)?,
         None => requested_settings(&draft.state, add)?,
     };
+    let was_drained = existing.as_ref().is_some_and(|admission| admission.drained);
+    if let Some(member) = member.filter(|_| !add.declared || add.drained != was_drained) {
+        if add.drained && member.drain.is_none() {
+            drain::start(draft, by, &add.name, &drain::of_admission())?;
+        } else if !add.drained && add.declared {
+            drain::set(draft, member.id, None);
+        }
+    }
     put(
         draft,
         Admission {
@@ -49,6 +58,8 @@ pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Ref
             trust_domain,
             exports,
             imports,
+            identities,
+            drained: add.drained || (was_drained && !add.declared),
             issuer: add.issuer.clone(),
             subject: add.subject.clone(),
             put: draft.state.meta.revision.index,
@@ -64,7 +75,7 @@ pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Ref
 fn existing_member_settings(
     member: &Cluster,
     add: &AddCluster,
-) -> Result<(TrustDomain, NamespaceGrant, NamespaceGrant), Refusal> {
+) -> Result<(TrustDomain, [NamespaceGrant; 3]), Refusal> {
     let differs = add.trust_domain.as_ref().is_some_and(|d| *d != member.trust_domain)
         || add.exports.as_ref().is_some_and(|g| *g != member.exports)
         || add.imports.as_ref().is_some_and(|g| *g != member.imports);
@@ -76,13 +87,24 @@ fn existing_member_settings(
         );
         return Err(Refusal::new(RefusalCode::Exists, rule));
     }
-    Ok((member.trust_domain.clone(), member.exports.clone(), member.imports.clone()))
+    if add.identities.as_ref().is_some_and(|grant| *grant != member.identities) {
+        let Cluster { name, identities, .. } = member;
+        let rule = format!(
+            "cluster {name} is already a member, with the identity grant {identities}. It cannot be changed for a member: leave \
+             it out, or first remove the cluster with `sealane cluster remove {name}`"
+        );
+        return Err(Refusal::new(RefusalCode::Exists, rule));
+    }
+    Ok((
+        member.trust_domain.clone(),
+        [&member.exports, &member.imports, &member.identities].map(Clone::clone),
+    ))
 }
 
 fn requested_settings(
     state: &State,
     add: &AddCluster,
-) -> Result<(TrustDomain, NamespaceGrant, NamespaceGrant), Refusal> {
+) -> Result<(TrustDomain, [NamespaceGrant; 3]), Refusal> {
     let trust_domain = match &add.trust_domain {
         Some(stated) => stated.clone(),
         None => TrustDomain::parse(&format!("{}.{}", add.name, state.meta.trust_domain))
@@ -97,11 +119,13 @@ fn requested_settings(
         );
         return Err(Refusal::new(RefusalCode::Exists, rule));
     }
-    let exports = add.exports.clone().unwrap_or_else(NamespaceGrant::exports);
-    let imports = add.imports.clone().unwrap_or_else(NamespaceGrant::all);
-    validate_grant(&exports)?;
-    validate_grant(&imports)?;
-    Ok((trust_domain, exports, imports))
+    let grants = [
+        add.exports.clone().unwrap_or_else(NamespaceGrant::exports),
+        add.imports.clone().unwrap_or_else(NamespaceGrant::all),
+        add.identities.clone().unwrap_or_else(NamespaceGrant::all),
+    ];
+    grants.iter().try_for_each(validate_grant)?;
+    Ok((trust_domain, grants))
 }
 
 fn put(draft: &mut StateDraft, admission: Admission) {
@@ -159,11 +183,17 @@ pub(super) fn join(
             (member.id, member.trust_domain.clone(), member.generation)
         }
         None => {
-            let Admission { cluster, trust_domain, exports, imports, .. } = &*admission;
+            let Admission { cluster, trust_domain, exports, imports, identities, .. } = &*admission;
             join::check_name_available(&draft.state, cluster, trust_domain)?;
             capacity::check_capacity(&draft.state, MEMBER_OVERHEAD_BYTES)?;
             let (id, generation) =
-                join::add_cluster(draft, cluster, trust_domain, (exports, imports), certificate);
+                join::add_cluster(draft, cluster, trust_domain, [exports, imports, identities], certificate);
+            let since = draft.now();
+            drain::set(
+                draft,
+                id,
+                admission.drained.then(|| Drain { spec: drain::of_admission(), since, by: None }),
+            );
             (id, trust_domain.clone(), generation)
         }
     };

@@ -28,12 +28,13 @@ pub(super) fn join(
     }
     check_not_expired(draft, &token)?;
     let (joined, cluster) = match &token.scope {
-        TokenScope::Cluster { name, trust_domain, exports, imports } => {
+        TokenScope::Cluster { name, trust_domain, exports, imports, identities } => {
             issuer::check_no_admission(&draft.state, name)?;
             check_name_available(&draft.state, name, trust_domain)?;
             capacity::check_capacity(&draft.state, MEMBER_OVERHEAD_BYTES)?;
             let certificate = CertificateRecord { key, not_after };
-            let (id, generation) = add_cluster(draft, name, trust_domain, (exports, imports), certificate);
+            let (id, generation) =
+                add_cluster(draft, name, trust_domain, [exports, imports, identities], certificate);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
             (JoinOutcome::Cluster { id, name, trust_domain, generation }, Some(id))
         }
@@ -141,7 +142,7 @@ pub(super) fn add_cluster(
     draft: &mut StateDraft,
     name: &ClusterName,
     trust_domain: &TrustDomain,
-    (exports, imports): (&NamespaceGrant, &NamespaceGrant),
+    [exports, imports, identities]: [&NamespaceGrant; 3],
     certificate: CertificateRecord,
 ) -> (ClusterId, u32) {
     let (id, generation) = (ClusterId(draft.state.meta.next_cluster), first_generation(&draft.state));
@@ -153,6 +154,8 @@ pub(super) fn add_cluster(
         uid: None,
         exports: exports.clone(),
         imports: imports.clone(),
+        identities: identities.clone(),
+        drain: None,
         joined: draft.now(),
         certificate,
         generation,

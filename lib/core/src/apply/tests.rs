@@ -2,6 +2,7 @@
 
 mod capacity;
 mod catalog;
+mod drain;
 mod enrolment;
 mod issuer;
 mod readmission;

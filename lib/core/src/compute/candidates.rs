@@ -10,7 +10,7 @@ use crate::compute::report::{
 use crate::model::endpoint::Locality;
 use crate::model::service::{ServiceType, TrafficPolicy};
 use crate::name::{ClusterName, ServiceKey, TopologyName};
-use crate::state::{Cluster, Shard, State};
+use crate::state::{Cluster, ServiceConfig, Shard, State};
 use crate::view::{Candidate, Import, UnreachableReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +20,12 @@ pub(super) struct ServiceExporter<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) shard: &'a Shard,
     pub(super) counted: Result<(), ExportExclusion>,
+    /// Whether it lacks a required AccessPolicy. Its export still counts for the import's properties, so that the import stays.
+    pub(super) lacks_policy: bool,
 }
 
 struct ServiceEvaluation<'a> {
+    config: ServiceConfig<'a>,
     not_imported: Option<NotImportedReason>,
     merged: Option<imports::MergedExport>,
     exporters: Vec<ServiceExporter<'a>>,
@@ -40,9 +43,13 @@ pub(super) fn import(
         return None;
     }
     let evaluation = evaluate_service(computation, importer, service);
-    let merged = evaluation.merged.filter(|_| evaluation.not_imported.is_none())?;
-    let unreached = unreached(&evaluation.targets);
-    let routing = routing::for_importer(computation, importer, &evaluation.exporters, &unreached);
+    let mut merged = evaluation.merged.filter(|_| evaluation.not_imported.is_none())?;
+    let mut unreached = unreached(&evaluation.targets);
+    for exporter in evaluation.exporters.iter().filter(|e| e.lacks_policy && e.counted.is_ok()) {
+        merged.clusters.remove(&exporter.cluster.name);
+        unreached.insert(exporter.cluster.name.clone(), UnreachableReason::MissingPolicy);
+    }
+    let routing = routing::for_importer(evaluation.config, &evaluation.exporters);
     let candidates = chosen(evaluation.targets);
     let spec = merged.spec;
     Some(Import {
@@ -209,7 +216,8 @@ fn evaluate_service<'a>(
     service: &ServiceKey,
 ) -> ServiceEvaluation<'a> {
     let state = computation.state();
-    let exporters = exporters(computation, importer, service);
+    let config = state.service_config(service);
+    let exporters = exporters(state, importer, service, config.required_policy());
     let merged =
         imports::merge_all(state, service, |id, shard| check_export_visible(shard, id, importer).is_ok());
     let not_imported = not_imported(importer, service, merged.is_some());
@@ -218,21 +226,31 @@ fn evaluate_service<'a>(
         .iter()
         .flat_map(|e| endpoints::evaluate_targets(computation, importer, e, admitted.map(|m| &m.spec)))
         .collect();
-    ServiceEvaluation { not_imported, merged, exporters, targets }
+    ServiceEvaluation { config, not_imported, merged, exporters, targets }
 }
 
 /// Every exporter of a service, oldest export first.
 fn exporters<'a>(
-    computation: &ViewComputation<'a>,
+    state: &'a State,
     importer: &Cluster,
     service: &ServiceKey,
+    required_policy: Option<&str>,
 ) -> Vec<ServiceExporter<'a>> {
-    let state = computation.state();
     let mut exporters: Vec<ServiceExporter<'a>> = state
         .shards_of(service)
         .filter_map(|(id, shard)| {
             let cluster = state.clusters.get(&id)?;
-            Some(ServiceExporter { cluster, shard, counted: check_export_visible(shard, id, importer) })
+            let lacks_policy = shard
+                .export
+                .spec
+                .as_ref()
+                .is_ok_and(|spec| spec.protection.missing_policy(required_policy).is_some());
+            Some(ServiceExporter {
+                cluster,
+                shard,
+                counted: check_export_visible(shard, id, importer),
+                lacks_policy,
+            })
         })
         .collect();
     exporters.sort_by_key(|e| (e.shard.observed, &e.cluster.name));

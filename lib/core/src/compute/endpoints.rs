@@ -68,6 +68,9 @@ pub(super) fn evaluate_targets<'a>(
         (Err(ExportExclusion::Invalid(_)), _) | (_, Err(_)) => return none(RejectionReason::Invalid),
     };
     let Some(merged) = merged else { return none(RejectionReason::NotWanted) };
+    if exporter.lacks_policy {
+        return none(RejectionReason::MissingPolicy);
+    }
     if let Some(rejection) = cluster_rejection(computation, importer, exporter.cluster) {
         return none(rejection);
     }

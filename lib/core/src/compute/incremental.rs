@@ -34,6 +34,7 @@ pub fn affected(before: &State, after: &State, events: &StateEvents) -> BTreeSet
     for (reporter, target) in &events.lanes {
         reach.lane(*reporter, *target);
     }
+    events.ownership.iter().for_each(|service| reach.ownership(service));
     reach.verdicts();
     reach.items.retain(|(cluster, _)| after.clusters.contains_key(cluster));
     reach.items
@@ -79,6 +80,13 @@ impl<'a> AffectedItems<'a> {
         self.suspects.insert(exporter);
     }
 
+    /// Marks the imports and the export statuses of a service whose owner or retained configuration changed.
+    fn ownership(&mut self, service: &ServiceKey) {
+        let interested = self.after.state().interested_in(&service.namespace);
+        self.items.extend(interested.map(|cluster| (cluster.id, ViewKey::Import(service.clone()))));
+        self.statuses(service);
+    }
+
     fn fact(&mut self, cluster: ClusterId, fact: ClusterFact) {
         match fact {
             ClusterFact::Membership => self.membership(cluster),
@@ -96,6 +104,10 @@ impl<'a> AffectedItems<'a> {
             ClusterFact::Bundle => self.bundle(cluster),
             ClusterFact::Interest => self.interest(cluster),
             ClusterFact::Lease => self.lease(cluster),
+            ClusterFact::Drain => {
+                self.mark_in_peer_views(cluster);
+                self.mark_peer(cluster, cluster);
+            }
         }
     }
 

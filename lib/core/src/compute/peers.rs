@@ -4,15 +4,16 @@
 use super::ViewComputation;
 use super::import_relation::is_unusable_address;
 use crate::name::{ClusterName, NetworkName};
-use crate::state::Cluster;
+use crate::state::{Cluster, NamespaceGrant};
 use crate::view::{Peer, Standing};
 use std::sync::Arc;
 
 /// The peer item for another member: in full if this cluster imports from it (and so probes it, even while withdrawn) or
 /// exports to it, otherwise by name only. A name-only item shows that the member was not removed; removal closes the
-/// connections to it.
+/// connections to it. A drained cluster also gets a name-only item for itself, which carries the drain.
 pub(super) fn peer(computation: &ViewComputation<'_>, own: &Cluster, name: &ClusterName) -> Option<Peer> {
-    let other = computation.state().cluster_named(name).filter(|other| other.id != own.id)?;
+    let other =
+        computation.state().cluster_named(name).filter(|other| other.id != own.id || own.drain.is_some())?;
     let exports_to_us = computation.imports_from(own, other.id);
     let imports_from_us = computation.imports_from(other, own.id);
     let peer = Peer {
@@ -26,6 +27,8 @@ pub(super) fn peer(computation: &ViewComputation<'_>, own: &Cluster, name: &Clus
         exports_to_us,
         imports_from_us,
         standing: Standing::Live,
+        identities: NamespaceGrant::all(),
+        drain: own.drain.clone().filter(|_| other.id == own.id),
     };
     if !peer.is_partner() {
         return Some(peer);
@@ -42,6 +45,8 @@ pub(super) fn peer(computation: &ViewComputation<'_>, own: &Cluster, name: &Clus
         gateways: other.gateways.clone(),
         probes,
         standing: computation.standing(other.id),
+        identities: other.identities.clone(),
+        drain: other.drain.clone(),
         ..peer
     })
 }

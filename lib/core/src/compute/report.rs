@@ -153,6 +153,8 @@ pub enum RejectionReason {
     NoBundle,
     /// The gateway is in the importer's own network or cluster: endpoints are reached directly.
     SameNetwork,
+    /// The exporter lacks the AccessPolicy that the service requires.
+    MissingPolicy,
 }
 
 /// Explains why a cluster may not import into a namespace, as far as the servers know, and how to fix it.
@@ -174,6 +176,7 @@ impl RejectionReason {
                 "its cluster is withdrawn: the lease expired, and more importers report the cluster as \
                  down than as up"
             }
+            RejectionReason::MissingPolicy => "its cluster lacks the AccessPolicy that the service requires",
             RejectionReason::NoPort => "it has none of the import's ports",
             RejectionReason::NoGateway => "it is in another network, and its cluster has no ready gateway",
             RejectionReason::NoWeight => "it has no ready endpoint behind it, or its weight is zero",

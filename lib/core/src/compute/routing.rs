@@ -1,36 +1,14 @@
 //! Selects the routes and TrafficPolicies that an importer receives.
 //!
-//! Invariant: only the oldest valid export of the whole federation may send them. An importer that this export does not admit
-//! gets none, so no member gains the right by exporting the same name.
+//! Invariant: it gets only objects that are [in force](ServiceConfig), and each only if an export that admits it has that object.
+//! The state of a sender's cluster does not matter: each agent resolves the backends among the senders that can serve.
 
-use super::ViewComputation;
 use super::candidates::ServiceExporter;
-use crate::model::routing::{FederatedObject, FederatedRouting};
+use crate::model::routing::{FederatedObject, FederatedRouting, RouteSender};
 use crate::name::{ClusterName, ServiceKey};
-use crate::state::{Cluster, LaneVerdict, State};
-use crate::view::{Standing, UnreachableReason};
-use std::collections::BTreeMap;
+use crate::state::{ServiceConfig, State};
 
-/// The cluster that may send a service's routes and policies.
-#[derive(Debug, Clone, Copy)]
-pub struct RoutingOwner<'a> {
-    /// The cluster of the oldest valid export.
-    pub cluster: &'a Cluster,
-    /// The objects that it sends; often none.
-    pub objects: &'a [FederatedObject],
-}
-
-/// The owner of a service's routes; `None` if the service has no valid export.
-#[must_use]
-pub fn routing_owner<'a>(state: &'a State, service: &ServiceKey) -> Option<RoutingOwner<'a>> {
-    let valid = state.shards_of(service).filter_map(|(id, shard)| {
-        let objects = &shard.export.spec.as_ref().ok()?.routing;
-        Some((shard.observed, RoutingOwner { cluster: state.clusters.get(&id)?, objects }))
-    });
-    valid.min_by_key(|(observed, owner)| (*observed, &owner.cluster.name)).map(|(_, owner)| owner)
-}
-
-/// A move of the right to send a service's routes.
+/// A change of a service's owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutingOwnerChange {
     /// The service.
@@ -39,69 +17,58 @@ pub struct RoutingOwnerChange {
     pub before: ClusterName,
     /// The new owner.
     pub after: ClusterName,
-    /// How many objects of the previous owner no longer apply.
+    /// How many objects are no longer in force.
     pub objects_before: usize,
-    /// How many objects of the new owner apply instead.
+    /// How many objects come into force.
     pub objects_after: usize,
 }
 
 impl RoutingOwnerChange {
-    /// The move between two states; `None` if the owner stays, or if neither owner sends anything.
+    /// The change between two states; `None` if the owner stays, or if the service has no objects in either.
     #[must_use]
     pub fn between(before: &State, after: &State, service: &ServiceKey) -> Option<Self> {
-        let (old, new) = (routing_owner(before, service)?, routing_owner(after, service)?);
-        let has_objects = !old.objects.is_empty() || !new.objects.is_empty();
-        (old.cluster.id != new.cluster.id && has_objects).then(|| RoutingOwnerChange {
+        let (old, new) = (before.service_config(service), after.service_config(service));
+        let (old_owner, new_owner) = (old.owner?.cluster, new.owner?.cluster);
+        let has_objects = old.objects().chain(new.objects()).next().is_some();
+        (old_owner.id != new_owner.id && has_objects).then(|| RoutingOwnerChange {
             service: service.clone(),
-            before: old.cluster.name.clone(),
-            after: new.cluster.name.clone(),
-            objects_before: old.objects.len(),
-            objects_after: new.objects.len(),
+            before: old_owner.name.clone(),
+            after: new_owner.name.clone(),
+            objects_before: old.objects().filter(|object| !new.includes(object)).count(),
+            objects_after: new.objects().filter(|object| !old.includes(object)).count(),
         })
     }
 }
 
-/// The objects for one importer. `exporters` are sorted, oldest first. `unreached` is that of the import.
+/// The objects for one importer. `exporters` are sorted, oldest first.
 pub(super) fn for_importer(
-    computation: &ViewComputation<'_>,
-    importer: &Cluster,
+    config: ServiceConfig<'_>,
     exporters: &[ServiceExporter<'_>],
-    unreached: &BTreeMap<ClusterName, UnreachableReason>,
 ) -> Option<FederatedRouting> {
-    let (owner, spec) = exporters.iter().find_map(|e| Some((e, e.shard.export.spec.as_ref().ok()?)))?;
-    if spec.routing.is_empty()
-        || owner.counted.is_err()
-        || is_unavailable(computation, importer, owner.cluster, unreached)
-    {
-        return None;
-    }
-    let has_policy = spec.routing.iter().any(FederatedObject::is_traffic_policy);
-    let counted = exporters.iter().filter(|exporter| has_policy && exporter.counted.is_ok());
-    let unready = counted.filter_map(|exporter| {
-        let count: u32 = exporter.shard.endpoints.iter().map(|endpoint| u32::from(!endpoint.ready)).sum();
-        (count > 0).then(|| (exporter.cluster.name.clone(), count))
-    });
-    Some(FederatedRouting {
-        cluster: owner.cluster.name.clone(),
-        objects: spec.routing.clone(),
-        unready: unready.collect(),
-    })
-}
-
-/// Whether the owner is withdrawn, or unreachable for the importer. Its routes then lapse, so that calls can fail over.
-fn is_unavailable(
-    computation: &ViewComputation<'_>,
-    importer: &Cluster,
-    owner: &Cluster,
-    unreached: &BTreeMap<ClusterName, UnreachableReason>,
-) -> bool {
-    if importer.id == owner.id {
-        return false;
-    }
-    let is_down = match importer.lanes.get(&owner.id).map(|lane| lane.verdict) {
-        Some(LaneVerdict::Down) => true,
-        Some(LaneVerdict::Up) => false,
-        None => computation.standing(owner.id) == Standing::Withdrawn,
+    config.objects().next()?;
+    let mut counted: Vec<_> = exporters.iter().filter(|exporter| exporter.counted.is_ok()).collect();
+    counted.sort_by_key(|exporter| config.owner.is_none_or(|owner| owner.cluster.id != exporter.cluster.id));
+    let sends = |exporter: &ServiceExporter<'_>, object: &FederatedObject| {
+        exporter.shard.export.routing().iter().any(|own| own.is_copy_of(object))
     };
-    is_down || owner.bundle.is_none() || unreached.get(&owner.name) == Some(&UnreachableReason::NoGateway)
+    let objects: Vec<FederatedObject> = config
+        .objects()
+        .filter(|object| counted.iter().any(|exporter| sends(exporter, object)))
+        .cloned()
+        .collect();
+    let senders = counted.iter().filter_map(|exporter| {
+        let positions = (0..).zip(&objects).filter(|(_, object)| sends(exporter, object)).map(|(at, _)| at);
+        let sender = RouteSender { cluster: exporter.cluster.name.clone(), objects: positions.collect() };
+        (!sender.objects.is_empty()).then_some((sender, exporter.lacks_policy))
+    });
+    let senders: Vec<_> = senders.collect();
+    let cluster = senders.iter().min_by_key(|(_, lacks_policy)| *lacks_policy)?.0.cluster.clone();
+    let has_policy = objects.iter().any(FederatedObject::is_traffic_policy);
+    let unready =
+        counted.iter().filter(|exporter| has_policy && !exporter.lacks_policy).filter_map(|exporter| {
+            let count: u32 = exporter.shard.endpoints.iter().map(|endpoint| u32::from(!endpoint.ready)).sum();
+            (count > 0).then(|| (exporter.cluster.name.clone(), count))
+        });
+    let senders = senders.into_iter().map(|(sender, _)| sender).collect();
+    Some(FederatedRouting { cluster, unready: unready.collect(), objects, senders })
 }

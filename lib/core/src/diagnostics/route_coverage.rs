@@ -2,7 +2,7 @@
 //! pass it on to the exporter, for its conditions.
 
 use super::summary::ClusterHealthSummary;
-use crate::compute::{compute_item, routing_owner};
+use crate::compute::compute_item;
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::State;
@@ -22,7 +22,7 @@ pub enum RouteGap {
     Overridden,
     /// The cluster has not reported on them.
     NotReported,
-    /// An object is invalid there, lacks a backend, or has lapsed.
+    /// An object is invalid there, lacks a backend, or an agent before 0.5 has suspended it.
     NotApplied,
     /// Some proxies are too old for routes.
     OutdatedProxies,
@@ -72,7 +72,8 @@ pub struct ImporterCoverage {
 /// The services whose routes or policies the importers get from `exporter`.
 pub fn services_with_routes(state: &State, exporter: ClusterId) -> impl Iterator<Item = &ServiceKey> {
     let sends = move |service: &&ServiceKey| {
-        routing_owner(state, service).is_some_and(|owner| owner.cluster.id == exporter)
+        let (config, own) = (state.service_config(service), state.exporter(service, exporter));
+        config.objects().any(|object| own.is_some_and(|own| own.copy_of(object).is_some()))
     };
     state.service_index.routed_by(exporter).filter(sends).take(MAX_COVERED_SERVICES)
 }

@@ -3,9 +3,9 @@
 //! The servers store and forward them as text. Each importing agent parses and checks them itself, so a member cluster can
 //! send nothing that a tenant of the importer could not write.
 
-use crate::name::ClusterName;
+use crate::name::{ClusterName, ServiceName};
 use crate::time::Millis;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The most bytes in all objects that travel with one export.
@@ -26,6 +26,8 @@ pub struct FederatedObject {
     pub spec: Arc<str>,
     /// One line for the history, such as `cart-v1 90, cart-v2 10`.
     pub summary: String,
+    /// The route's backends of the kind Service that select only pods and ports of the exported service.
+    pub parent_subsets: BTreeSet<ServiceName>,
 }
 
 impl FederatedObject {
@@ -33,6 +35,18 @@ impl FederatedObject {
     #[must_use]
     pub fn is_traffic_policy(&self) -> bool {
         self.kind == "TrafficPolicy"
+    }
+
+    /// Whether both have the same kind and name.
+    #[must_use]
+    pub fn has_name_of(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.name == other.name
+    }
+
+    /// Whether both are one object. The other fields differ between clusters that have applied the same file.
+    #[must_use]
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        self.has_name_of(other) && self.spec == other.spec
     }
 
     /// The bytes that count against [`MAX_FEDERATED_BYTES`].
@@ -45,10 +59,30 @@ impl FederatedObject {
 /// The objects that an importer receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FederatedRouting {
-    /// The cluster that sent them: that of the oldest export.
+    /// The first of the senders that may serve the import. Agents before 0.5 know no other sender.
     pub cluster: ClusterName,
     /// The objects; at least one.
     pub objects: Vec<FederatedObject>,
+    /// The clusters that send the objects or equal copies: the owner, and then the oldest export first. Empty from older servers.
+    pub senders: Vec<RouteSender>,
     /// If a TrafficPolicy travels: how many endpoints of each exporting cluster are not ready. Spill-over needs it.
     pub unready: BTreeMap<ClusterName, u32>,
+}
+
+impl FederatedRouting {
+    /// The clusters that send the object at `position`, in their order.
+    pub fn senders_of(&self, position: usize) -> impl Iterator<Item = &ClusterName> {
+        let sends = move |sender: &&RouteSender| sender.objects.iter().any(|at| *at as usize == position);
+        let listed = self.senders.iter().filter(sends).map(|sender| &sender.cluster);
+        listed.chain(self.senders.is_empty().then_some(&self.cluster))
+    }
+}
+
+/// A cluster that sends some of the objects that are in force.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RouteSender {
+    /// The cluster.
+    pub cluster: ClusterName,
+    /// The positions of its objects in [`FederatedRouting::objects`].
+    pub objects: Vec<u32>,
 }

@@ -6,10 +6,15 @@ use crate::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+mod protection;
 mod traffic;
 mod validity;
 
-pub use traffic::{FailoverPriority, TRAFFIC_POLICY_ANNOTATION, Tier, TrafficPolicy};
+pub use protection::{ExportProtection, MAX_ENFORCED_POLICIES, REQUIRE_POLICY_ANNOTATION};
+pub use traffic::{
+    FailoverPriority, TCP_FAILOVER_ANNOTATION, TRAFFIC_POLICY_ANNOTATION, Tier, TrafficPolicy,
+    allows_tcp_failover,
+};
 pub use validity::{ServiceFacts, ServiceKind, export_of};
 
 /// A transport protocol of a Service port.
@@ -216,6 +221,8 @@ pub struct ExportSpec {
     pub annotations: BTreeMap<String, String>,
     /// The routes and the TrafficPolicy that travel with the export.
     pub routing: Vec<FederatedObject>,
+    /// The AccessPolicy that the export requires, and those that its pods have.
+    pub protection: Box<ExportProtection>,
 }
 
 /// One ServiceExport of one cluster.

@@ -29,6 +29,10 @@ pub struct Admission {
     pub exports: NamespaceGrant,
     /// The import grant that applies on joining.
     pub imports: NamespaceGrant,
+    /// The identity grant that applies on joining.
+    pub identities: NamespaceGrant,
+    /// Whether the cluster joins drained.
+    pub drained: bool,
     /// The issuer that must sign the tokens.
     pub issuer: TokenIssuer,
     /// The subject (`sub` claim) that the cluster's tokens must have.

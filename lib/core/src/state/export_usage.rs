@@ -39,7 +39,10 @@ fn export_bytes(export: &Export) -> u64 {
     let texts = spec.labels.iter().chain(&spec.annotations);
     let texts: u64 = texts.map(|(key, value)| LIST_ENTRY_BYTES + (key.len() + value.len()) as u64).sum();
     let routes: u64 = spec.routing.iter().map(|object| 2 * LIST_ENTRY_BYTES + object.size() as u64).sum();
-    EXPORT_OVERHEAD_BYTES + importers + texts + routes + spec.ports.len() as u64 * LIST_ENTRY_BYTES
+    let subsets: usize = spec.routing.iter().map(|object| object.parent_subsets.len()).sum();
+    let policies: u64 = spec.protection.names().map(|name| LIST_ENTRY_BYTES + name.len() as u64).sum();
+    let lists = importers + policies + subsets as u64 * LIST_ENTRY_BYTES;
+    EXPORT_OVERHEAD_BYTES + lists + texts + routes + spec.ports.len() as u64 * LIST_ENTRY_BYTES
 }
 
 fn endpoints_bytes(Shard { endpoints, grouped, .. }: &Shard) -> u64 {

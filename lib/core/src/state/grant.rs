@@ -1,14 +1,20 @@
-//! Grants: which namespaces a cluster may export from and import into.
+//! Grants: which namespaces a cluster may export from, import into, and call other clusters from.
 
 use super::NamespaceGrant;
 use crate::name::Namespace;
 use std::fmt;
 
 impl NamespaceGrant {
-    /// A grant for every namespace. This is the default import grant.
+    /// A grant for every namespace. This is the default of the import grant and of the identity grant.
     #[must_use]
     pub fn all() -> Self {
         NamespaceGrant { namespaces: vec!["*".to_owned()] }
+    }
+
+    /// Whether this is [`Self::all`].
+    #[must_use]
+    pub fn is_all(&self) -> bool {
+        self.namespaces == ["*"]
     }
 
     /// The default export grant: every namespace except those of Kubernetes and Sealane.

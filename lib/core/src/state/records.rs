@@ -49,6 +49,7 @@ impl Record {
             Record::AdminResult(key, _) => RecordKey::AdminResult(*key),
             Record::Admission(admission) => RecordKey::Admission(admission.cluster.clone()),
             Record::User(user) => RecordKey::User(user.id.clone()),
+            Record::Ownership(service, _) => RecordKey::Ownership(service.clone()),
         }
     }
 }
@@ -76,6 +77,7 @@ impl State {
             users: OrdMap::new(),
             clusters: OrdMap::new(),
             shards: OrdMap::new(),
+            ownership: OrdMap::new(),
             admin_results: OrdMap::new(),
             by_name: OrdMap::new(),
             by_trust_domain: OrdMap::new(),
@@ -101,6 +103,9 @@ impl State {
             RecordKey::AdminResult(key) => Record::AdminResult(*key, self.admin_results.get(key)?.clone()),
             RecordKey::Admission(name) => Record::Admission(self.admissions.get(name)?.clone()),
             RecordKey::User(id) => Record::User(self.users.get(id)?.clone()),
+            RecordKey::Ownership(service) => {
+                Record::Ownership(service.clone(), self.ownership.get(service)?.clone())
+            }
         })
     }
 
@@ -114,6 +119,11 @@ impl State {
             .chain(self.admin_results.iter().map(|(key, result)| Record::AdminResult(*key, result.clone())))
             .chain(self.admissions.values().cloned().map(Record::Admission))
             .chain(self.users.values().cloned().map(Record::User))
+            .chain(
+                self.ownership
+                    .iter()
+                    .map(|(service, record)| Record::Ownership(service.clone(), record.clone())),
+            )
     }
 
     /// The key of every record, in order.
@@ -152,6 +162,7 @@ impl State {
             Record::AdminResult(key, result) => self.load_result(key, result),
             Record::Admission(admission) => self.load_admission(admission),
             Record::User(user) => self.users.insert(user.id.clone(), user).is_none(),
+            Record::Ownership(service, record) => self.ownership.insert(service, record).is_none(),
         };
         if fresh { Ok(()) } else { Err(twice(key)) }
     }

@@ -7,6 +7,7 @@ use super::{
 use super::{added, federated, http, interest, put, put_endpoints};
 use crate::command::{Action, AdminAction, CatalogChange, Command, PreviousKey};
 use crate::identity::Principal;
+use crate::model::drain::DrainSpec;
 use crate::model::endpoint::{Endpoint, Locality};
 use crate::model::service::{Export, InvalidExportReason, IpFamily, ServiceType, SessionAffinity};
 use crate::name::{NetworkName, PortName, TopologyName};
@@ -33,6 +34,10 @@ pub enum HistoryStep {
     Open(usize, u8),
     /// Asks to resume a cluster's session, with this many applied writes unacknowledged.
     Resume(usize, u64),
+    /// Drains a cluster with the share that stays, or undrains it.
+    Drain(usize, Option<u8>),
+    /// Makes a cluster the owner of a service.
+    Transfer(usize, usize),
     Lapse(usize),
     Revive(usize),
     Close(usize),
@@ -70,6 +75,8 @@ pub fn steps() -> impl Strategy<Value = Vec<HistoryStep>> {
         1 => (cluster.clone(), 0u32..3).prop_map(|(c, generation)| HistoryStep::Readmit(c, generation)),
         3 => (cluster.clone(), 1u8..3).prop_map(|(c, i)| HistoryStep::Open(c, i)),
         2 => (cluster.clone(), 0u64..3).prop_map(|(c, writes)| HistoryStep::Resume(c, writes)),
+        2 => (cluster.clone(), prop::option::of(0u8..2)).prop_map(|(c, keep)| HistoryStep::Drain(c, keep)),
+        1 => (cluster.clone(), 0..SERVICES.len()).prop_map(|(c, service)| HistoryStep::Transfer(c, service)),
         4 => cluster.clone().prop_map(HistoryStep::Lapse),
         2 => cluster.clone().prop_map(HistoryStep::Revive),
         2 => cluster.clone().prop_map(HistoryStep::Close),
@@ -88,7 +95,7 @@ fn change() -> impl Strategy<Value = CatalogChangeSpec> {
     prop_oneof![
         2 => (0..NETWORKS.len(), any::<bool>(), 0u8..3)
             .prop_map(|(network, zone, probes)| CatalogChangeSpec::Profile { network, zone, probes }),
-        4 => (service.clone(), 0u8..13, prop::option::weighted(0.2, 0u8..16))
+        4 => (service.clone(), 0u8..15, prop::option::weighted(0.2, 0u8..16))
             .prop_map(|(service, flavour, importers)| CatalogChangeSpec::Export { service, flavour, importers }),
         1 => service.clone().prop_map(CatalogChangeSpec::Unexport),
         6 => (service.clone(), 0u8..4, prop::collection::vec(any::<u8>(), 1..3))
@@ -153,9 +160,10 @@ impl TestFederation {
                 (None, Action::Readmit { token, former: previous, key: [6; 32], not_after: Millis(1 << 40) })
             }
             HistoryStep::Remove(at) => {
-                let action = AdminAction::RemoveCluster { name: name(CLUSTERS[*at]) };
-                (admin(), Action::Admin { key: self.admin_key(), action })
+                self.by_admin(AdminAction::RemoveCluster { name: name(CLUSTERS[*at]) })
             }
+            HistoryStep::Drain(at, keep) => self.by_admin(drain(CLUSTERS[*at], *keep)),
+            HistoryStep::Transfer(at, service) => self.by_admin(transfer(SERVICES[*service], CLUSTERS[*at])),
             HistoryStep::Open(at, by) => {
                 let (cluster, session, instance) = (member(at)?.id, session(self.fresh()), instance(*by));
                 (
@@ -200,6 +208,10 @@ impl TestFederation {
             }
         };
         Some(self.command(principal, action))
+    }
+
+    fn by_admin(&mut self, action: AdminAction) -> (Option<Principal>, Action) {
+        (admin(), Action::Admin { key: self.admin_key(), action })
     }
 
     fn resume(&mut self, cluster: &str, unacknowledged: u64) -> Option<Action> {
@@ -283,6 +295,20 @@ impl TestFederation {
     }
 }
 
+fn drain(cluster: &str, keep: Option<u8>) -> AdminAction {
+    let name = name(cluster);
+    match keep {
+        Some(keep_percent) => {
+            AdminAction::Drain { name, spec: DrainSpec { keep_percent, ..DrainSpec::default() } }
+        }
+        None => AdminAction::Undrain { name },
+    }
+}
+
+fn transfer(service: &str, to: &str) -> AdminAction {
+    AdminAction::TransferOwnership { services: [key(service)].into(), to: name(to) }
+}
+
 fn network_name(at: usize) -> NetworkName {
     NetworkName::parse(NETWORKS[at]).unwrap()
 }
@@ -303,8 +329,10 @@ fn flavoured(flavour: u8, importers: Option<u8>) -> Export {
         8 => spec.ports = vec![port("grpc", 80)],
         9 | 10 => spec.routing.push(federated("HTTPRoute", "canary", &flavour.to_string())),
         11 | 12 => spec.routing.push(federated("TrafficPolicy", "spill", &flavour.to_string())),
+        13 | 14 => spec.protection.enforced_policies.extend(["deny".to_owned()]),
         _ => {}
     }
+    spec.protection.required_policy = (flavour == 14).then(|| "deny".to_owned());
     let mut export = export(spec);
     if flavour == 7 {
         export.spec = Err(InvalidExportReason::InvalidServiceType);

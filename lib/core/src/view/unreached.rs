@@ -29,11 +29,13 @@ pub enum UnreachableReason {
     KeptLocal,
     /// Health checks report the lane (the path from the importing to the exporting cluster) as down.
     LaneDown,
+    /// The exporter lacks the AccessPolicy that the service requires.
+    MissingPolicy,
 }
 
 impl UnreachableReason {
     /// All reasons why an exporter's endpoints can be unreachable.
-    pub const ALL: [UnreachableReason; 11] = [
+    pub const ALL: [UnreachableReason; 12] = [
         UnreachableReason::NoGateway,
         UnreachableReason::NoPort,
         UnreachableReason::ClusterWithdrawn,
@@ -45,6 +47,7 @@ impl UnreachableReason {
         UnreachableReason::NoSidecar,
         UnreachableReason::KeptLocal,
         UnreachableReason::LaneDown,
+        UnreachableReason::MissingPolicy,
     ];
 
     /// The `reason` value for a Kubernetes condition.
@@ -62,6 +65,7 @@ impl UnreachableReason {
             UnreachableReason::NoSidecar => "NoSidecar",
             UnreachableReason::KeptLocal => "InternalTrafficPolicyLocal",
             UnreachableReason::LaneDown => "LaneDown",
+            UnreachableReason::MissingPolicy => "MissingPolicy",
         }
     }
 
@@ -91,6 +95,7 @@ impl UnreachableReason {
             UnreachableReason::NoSidecar => "in another network, reached through proxies only",
             UnreachableReason::KeptLocal => "internalTrafficPolicy Local keeps clients in their own cluster",
             UnreachableReason::LaneDown => "probes from this cluster fail",
+            UnreachableReason::MissingPolicy => "it lacks the AccessPolicy that the service requires",
         }
     }
 
@@ -120,6 +125,9 @@ impl UnreachableReason {
             UnreachableReason::NoSidecar => {
                 "run a gateway in this cluster (gateway.enabled), give the client a sidecar, or put both \
                  clusters in one network"
+            }
+            UnreachableReason::MissingPolicy => {
+                "apply there the policy that sealane.dev/require-policy names"
             }
             UnreachableReason::KeptLocal => "set the Service's internalTrafficPolicy to Cluster",
             UnreachableReason::LaneDown => {

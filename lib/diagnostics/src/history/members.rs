@@ -99,6 +99,9 @@ fn administrator(described: &mut CommandChanges, before: &State, action: &AdminA
         }
         AdminAction::CreateToken { .. }
         | AdminAction::AddCluster(_)
+        | AdminAction::Drain { .. }
+        | AdminAction::Undrain { .. }
+        | AdminAction::TransferOwnership { .. }
         | AdminAction::AddUser { .. }
         | AdminAction::RevokeUser { .. } => {}
     }

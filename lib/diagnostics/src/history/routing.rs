@@ -5,7 +5,7 @@
 
 use super::{CommandChanges, HistoryChange, Kind, truncated_list};
 use crate::problem::AffectedObject;
-use sealane_core::compute::{RoutingOwnerChange, routing_owner};
+use sealane_core::compute::RoutingOwnerChange;
 use sealane_core::identity::ClusterId;
 use sealane_core::model::routing::FederatedObject;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -76,7 +76,8 @@ impl ObjectChangeText<'_> {
             && is_federated
             && action != ObjectAction::Removed
             && state.cluster_named(cluster).is_some_and(|own| state.shard(service, own.id).is_some())
-            && let Some(owner) = routing_owner(state, service).filter(|owner| owner.cluster.name != *cluster)
+            && let Some(owner) =
+                state.service_config(service).owner.filter(|owner| owner.cluster.name != *cluster)
         {
             message.push_str(&format!(
                 "; it has no effect, because {} has the oldest export",

@@ -87,5 +87,6 @@ pub(crate) fn spec() -> Result<ExportSpec> {
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
         routing: Vec::new(),
+        protection: Default::default(),
     })
 }

@@ -153,6 +153,7 @@ impl Topology {
             let (kind, summary) = ("HTTPRoute".to_owned(), "timeout 5s".to_owned());
             let route = route.to_string().into();
             spec.routing.push(FederatedObject {
+                parent_subsets: Default::default(),
                 kind,
                 name,
                 generation: 1,

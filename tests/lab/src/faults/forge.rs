@@ -83,6 +83,7 @@ pub fn export() -> Result<Export> {
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
         routing: Vec::new(),
+        protection: Default::default(),
     };
     Ok(Export { spec: Ok(spec), importers: None, created: Millis(0) })
 }

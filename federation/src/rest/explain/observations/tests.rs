@@ -31,6 +31,7 @@ fn members(names: &[&str]) -> State {
     );
     for (n, name) in (1u8..).zip(names) {
         let scope = TokenScope::Cluster {
+            identities: NamespaceGrant::all(),
             name: name.parse().unwrap(),
             trust_domain: TrustDomain::parse(&format!("{name}.fed")).unwrap(),
             exports: NamespaceGrant::all(),

@@ -34,6 +34,7 @@ fn refused(world: &mut TestFederation, change: CatalogChange) -> Vec<RefusalCode
 fn an_export_outside_its_grant_is_refused_by_name() {
     let mut world = TestFederation::new();
     let scope = TokenScope::Cluster {
+        identities: NamespaceGrant::all(),
         name: name("east"),
         trust_domain: domain("east"),
         exports: NamespaceGrant { namespaces: vec!["shop*".to_owned(), "bank".to_owned()] },

@@ -62,6 +62,7 @@ fn a_name_and_a_trust_domain_belong_to_one_member() {
     let mut world = TestFederation::new();
     let (early, twin) = (world.token(scope("east")), world.token(scope("east")));
     let alias = |name_: &str, domain_: &str| TokenScope::Cluster {
+        identities: NamespaceGrant::all(),
         name: name(name_),
         trust_domain: domain_.parse().unwrap(),
         exports: NamespaceGrant::all(),
@@ -82,6 +83,7 @@ fn a_name_and_a_trust_domain_belong_to_one_member() {
     let past = world.at - 1;
     assert_eq!(code(&create(&mut world, alias("new", "new.fed"), past)), RefusalCode::Invalid);
     let odd = TokenScope::Cluster {
+        identities: NamespaceGrant::all(),
         name: name("new"),
         trust_domain: domain("new"),
         exports: NamespaceGrant { namespaces: vec!["Shop?".to_owned()] },

@@ -61,6 +61,8 @@ fn an_added_cluster_joins_and_joins_again_as_the_same_member() {
     let used = |key: u8, expires| UsedToken { key: [key; 32], expires };
     let AddCluster { issuer, subject, .. } = added("east");
     let expected = Admission {
+        identities: NamespaceGrant::all(),
+        drained: false,
         cluster: name("east"),
         trust_domain: domain("east"),
         exports: NamespaceGrant::exports(),
@@ -298,6 +300,7 @@ fn removal_leaves_no_token_scope_for_added_cluster() {
     let mut world = of("east");
     assert_eq!(world.remove("east"), Reply::Done);
     let token = world.token(TokenScope::Cluster {
+        identities: NamespaceGrant::all(),
         name: name("east"),
         trust_domain: domain("east"),
         exports: NamespaceGrant::all(),

@@ -1,16 +1,17 @@
 //! Tests of which routes and policies each importer receives.
 
 use super::{names, status};
-use crate::command::CatalogChange;
+use crate::command::{AdminAction, CatalogChange};
 use crate::compute::incremental::affected;
 use crate::model::endpoint::{Endpoint, Locality};
-use crate::model::routing::{FederatedObject, FederatedRouting};
+use crate::model::routing::{FederatedObject, FederatedRouting, RouteSender};
 use crate::model::service::{Export, InvalidExportReason};
-use crate::state::LaneVerdict::{Down, Up};
+use crate::reply::Reply;
+use crate::state::LaneVerdict::Down;
 use crate::testing::{
     TestFederation, endpoint, federated, http, interest, key, lanes, name, put, put_endpoints, routed,
 };
-use crate::view::ViewKey;
+use crate::view::{UnreachableReason, ViewKey};
 
 const CART: &str = "shop/cart";
 
@@ -47,7 +48,28 @@ fn received(world: &TestFederation, importer: &str) -> Option<FederatedRouting> 
 }
 
 fn from(cluster: &str, object: FederatedObject) -> Option<FederatedRouting> {
-    Some(FederatedRouting { cluster: name(cluster), objects: vec![object], unready: [].into() })
+    from_all(&[cluster], object)
+}
+
+fn from_all(clusters: &[&str], object: FederatedObject) -> Option<FederatedRouting> {
+    let senders =
+        clusters.iter().map(|cluster| RouteSender { cluster: name(cluster), objects: vec![0] }).collect();
+    Some(FederatedRouting { cluster: name(clusters[0]), objects: vec![object], senders, unready: [].into() })
+}
+
+fn unexport() -> Vec<CatalogChange> {
+    vec![CatalogChange::RemoveExport { service: key(CART) }]
+}
+
+fn export_with(world: &mut TestFederation, cluster: &str, objects: &[FederatedObject]) {
+    world.put(cluster, vec![put(CART, routed(objects.to_vec()))]);
+}
+
+fn protected(required: bool, enforced: bool) -> Export {
+    let mut spec = http().spec.unwrap();
+    spec.protection.required_policy = required.then(|| "deny".to_owned());
+    spec.protection.enforced_policies.extend(enforced.then(|| "deny".to_owned()));
+    crate::testing::export(spec)
 }
 
 #[test]
@@ -81,7 +103,7 @@ fn a_member_cannot_divert_calls_by_exporting_the_same_name() {
 
     world.lapse("west");
     world.put("far", vec![lanes(&[("west", Down)])]);
-    assert_eq!(received(&world, "far"), None, "the right does not move in an outage");
+    assert_eq!(received(&world, "far"), from("west", canary()), "the right does not move in an outage");
 }
 
 #[test]
@@ -96,19 +118,101 @@ fn the_right_moves_when_the_oldest_export_ends() {
 }
 
 #[test]
-fn routes_lapse_only_where_their_cluster_is_withdrawn_or_unreachable() {
+fn routes_outlast_the_loss_of_their_cluster() {
     let mut world = exporters(routed(vec![canary()]), http());
-    let holds =
-        |world: &TestFederation| ["east", "edge", "far", "west"].map(|c| received(world, c).is_some());
     world.put("east", vec![lanes(&[("west", Down)])]);
-    assert_eq!(holds(&world), [false, true, true, true]);
     world.lapse("west");
-    assert_eq!(holds(&world), [false, false, false, true], "withdrawn");
-    world.revive("west");
-    world.put("east", vec![lanes(&[("west", Up)])]);
-    assert_eq!(holds(&world), [true; 4]);
     join_network(&mut world, "far", "other");
-    assert_eq!(holds(&world), [true, true, false, true], "no gateway");
+    for importer in ["east", "edge", "far", "west"] {
+        assert_eq!(received(&world, importer), from("west", canary()), "{importer}");
+    }
+}
+
+#[test]
+fn an_equal_copy_keeps_an_object_in_force_and_cannot_change_it() {
+    let copy = FederatedObject { generation: 7, created: crate::time::Millis(9), ..canary() };
+    let mut world = exporters(routed(vec![canary()]), http());
+    export_with(&mut world, "far", &[copy]);
+    assert_eq!(received(&world, "edge"), from_all(&["west", "far"], canary()));
+    assert!(status(&world, "far", CART).is_routing_in_force);
+
+    world.remove("west");
+    assert_eq!(received(&world, "edge"), from("far", canary()), "although east, the next owner, has none");
+    export_with(&mut world, "far", &[diversion()]);
+    assert_eq!(received(&world, "edge"), None);
+    assert_eq!(status(&world, "far", CART).routing_owner, Some(name("east")));
+    assert!(world.state.ownership.is_empty());
+}
+
+#[test]
+fn only_the_copy_of_a_live_cluster_outlasts_a_deletion() {
+    for is_silent in [false, true] {
+        let mut world = exporters(routed(vec![canary()]), routed(vec![canary()]));
+        if is_silent {
+            world.lapse("east");
+        }
+        export_with(&mut world, "west", &[]);
+        assert_eq!(received(&world, "edge"), from("east", canary()).filter(|_| !is_silent));
+    }
+}
+
+#[test]
+fn an_owner_gets_its_place_back_unless_other_objects_came_into_force() {
+    for (of_east, owner) in [(vec![], "west"), (vec![canary()], "west"), (vec![diversion()], "east")] {
+        let mut world = exporters(routed(vec![canary()]), routed(of_east));
+        world.put("west", unexport());
+        export_with(&mut world, "west", &[canary()]);
+        assert_eq!(status(&world, "west", CART).routing_owner, Some(name(owner)));
+        ["west", "east"].into_iter().for_each(|cluster| world.put(cluster, unexport()));
+        assert!(world.state.ownership.is_empty());
+    }
+}
+
+#[test]
+fn only_an_administrator_takes_a_service_from_a_silent_owner() {
+    let mut world = exporters(routed(vec![diversion()]), routed(vec![canary()]));
+    world.lapse("west");
+    assert_eq!(received(&world, "edge"), from("west", diversion()));
+    let mut transfer =
+        |to| world.admin(AdminAction::TransferOwnership { services: [key(CART)].into(), to: name(to) });
+    assert!(matches!([transfer("far"), transfer("east")], [Reply::Refused(_), Reply::Done]));
+    world.revive("west");
+    assert_eq!(received(&world, "edge"), from("east", canary()));
+}
+
+#[test]
+fn an_exporter_without_the_required_policy_is_left_out() {
+    let mut world = exporters(protected(true, true), protected(false, false));
+    let serving = |world: &TestFederation| {
+        world
+            .import("east", CART)
+            .unwrap()
+            .candidates
+            .iter()
+            .map(|c| c.cluster.to_string())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(serving(&world), ["west"]);
+    assert_eq!(
+        world.import("east", CART).unwrap().unreached,
+        [(name("east"), UnreachableReason::MissingPolicy)].into()
+    );
+    let refused = status(&world, "east", CART);
+    assert!(refused.ready.is_err() && refused.importers.is_empty());
+
+    world.put("west", unexport());
+    assert_eq!(serving(&world), [""; 0], "the requirement outlives its owner's export");
+    world.put("east", vec![put(CART, protected(false, true))]);
+    assert_eq!(serving(&world), ["east"]);
+    world.put("east", vec![put(CART, protected(false, false))]);
+    world.remove("west");
+    assert_eq!(serving(&world), ["east"], "a removed cluster has no say");
+}
+
+#[test]
+fn a_requirement_of_another_exporter_binds_only_that_one() {
+    let world = exporters(http(), protected(true, false));
+    assert_eq!(world.import("edge", CART).unwrap().clusters, names(&["west"]));
 }
 
 #[test]

@@ -23,7 +23,22 @@ pub(super) const STATE_INVARIANTS: &[fn(&State) -> Vec<InvariantViolation>] = &[
     admissions_are_of_their_clusters,
     results_are_bounded,
     limits_are_kept,
+    ownership_is_of_members_and_exports,
 ];
+
+fn ownership_is_of_members_and_exports(state: &State) -> Vec<InvariantViolation> {
+    let invalid = state.ownership.iter().filter(|(service, record)| {
+        let is_sent = |object| state.exporters(service).any(|exporter| exporter.copy_of(object).is_some());
+        state.shards_of(service).next().is_none()
+            || !record.precedence.iter().all(|id| state.clusters.contains_key(id))
+            || !record.retained.iter().all(is_sent)
+    });
+    invalid
+        .map(|(service, _)| {
+            error(service, "its ownership names a cluster, an export or an object that is gone")
+        })
+        .collect()
+}
 
 fn names_are_indexed(state: &State) -> Vec<InvariantViolation> {
     let built: imbl::OrdMap<_, _> = state.clusters.values().map(|c| (c.name.clone(), c.id)).collect();

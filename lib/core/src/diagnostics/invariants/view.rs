@@ -8,7 +8,9 @@ use crate::identity::SpiffeId;
 use crate::model::service::{Protocol, ServiceType, Tier};
 use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceKey};
 use crate::state::{Cluster, LaneVerdict, Shard, State, StoredEndpoint};
-use crate::view::{Candidate, CandidateRoute, Import, MILLI_WEIGHT, Peer, Standing, View, ViewItem};
+use crate::view::{
+    Candidate, CandidateRoute, Import, MILLI_WEIGHT, Peer, Standing, UnreachableReason, View, ViewItem,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A view with the state and report it is checked against.
@@ -35,7 +37,8 @@ pub(super) const VIEW_INVARIANTS: &[fn(&ViewCheckInput<'_>) -> Vec<InvariantViol
     peers_are_members,
     partners_are_peers,
     importers_are_members,
-    routes_come_from_the_oldest_export,
+    routes_are_in_force,
+    exporters_have_the_required_policy,
 ];
 
 impl<'a> ViewCheckInput<'a> {
@@ -323,7 +326,7 @@ fn identities_are_the_exporters_own(input: &ViewCheckInput<'_>) -> Vec<Invariant
 fn peers_are_members(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
     let invalid = input.peers().filter(|peer| {
         let current = input.state.cluster_named(&peer.name).is_some_and(|cluster| cluster.id == peer.id);
-        !current || peer.id == input.own.id
+        !current || (peer.id == input.own.id && peer.drain.is_none())
     });
     let invalid = invalid.map(|peer| error(format!("peer {}", peer.name), "it is not another member"));
     let described =
@@ -334,8 +337,10 @@ fn peers_are_members(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
 }
 
 fn partners_are_peers(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let lacking = input.imports().flat_map(|import| &import.unreached);
+    let lacking = lacking.filter(|(_, why)| **why == UnreachableReason::MissingPolicy).map(|(name, _)| name);
     let from: BTreeSet<&ClusterName> =
-        input.imports().flat_map(|i| &i.clusters).filter(|n| **n != input.own.name).collect();
+        input.imports().flat_map(|i| &i.clusters).chain(lacking).filter(|n| **n != input.own.name).collect();
     let to: BTreeSet<&ClusterName> = input
         .view
         .items
@@ -355,7 +360,10 @@ fn partners_are_peers(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
             "its peers do not match the clusters that it imports from",
         ));
     }
-    if to != described(|peer| peer.imports_from_us) {
+    // An export that lacks its required policy admits no importer, and they stay partners.
+    let is_unready = |item: &ViewItem| matches!(item, ViewItem::Export(export) if export.ready.is_err());
+    let importing = described(|peer| peer.imports_from_us);
+    if to != importing && !(to.is_subset(&importing) && input.view.items.values().any(is_unready)) {
         notes.push(error(
             format!("cluster {}", input.own.name),
             "its peers do not match the clusters that import from it",
@@ -380,14 +388,40 @@ fn importers_are_members(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> 
     notes
 }
 
-fn routes_come_from_the_oldest_export(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
-    let is_foreign = |import: &&Import| {
-        import.routing.as_ref().is_some_and(|routing| {
-            let owner = crate::compute::routing_owner(input.state, &import.service);
-            !import.clusters.contains(&routing.cluster)
-                || owner.is_none_or(|o| o.cluster.name != routing.cluster || o.objects != routing.objects)
-        })
-    };
-    let foreign = input.imports().filter(is_foreign);
-    foreign.map(|import| error(&import.service, "its routes are not those of its oldest export")).collect()
+fn routes_are_in_force(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let mut notes = Vec::new();
+    for import in input.imports() {
+        let Some(routing) = &import.routing else { continue };
+        for (position, object) in routing.objects.iter().enumerate() {
+            let sends = |name: &ClusterName| {
+                let exporter = input.exporter(&import.service, name);
+                exporter
+                    .is_some_and(|(_, shard)| shard.export.routing().iter().any(|own| own.is_copy_of(object)))
+            };
+            let mut senders = routing.senders_of(position).peekable();
+            if senders.peek().is_none()
+                || !senders.all(sends)
+                || !input.state.service_config(&import.service).includes(object)
+            {
+                notes.push(error(
+                    &import.service,
+                    format!("{} is not in force, or not sent by its senders", object.name),
+                ));
+            }
+        }
+    }
+    notes
+}
+
+fn exporters_have_the_required_policy(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let unprotected = input.candidates().filter(|(import, candidate)| {
+        let spec = input
+            .exporter(&import.service, &candidate.cluster)
+            .and_then(|(_, shard)| shard.export.spec.as_ref().ok());
+        let required = input.state.service_config(&import.service).required_policy();
+        required.zip(spec).is_some_and(|(policy, spec)| !spec.protection.enforced_policies.contains(policy))
+    });
+    unprotected
+        .map(|(import, c)| error(&import.service, format!("cluster {} lacks the required policy", c.cluster)))
+        .collect()
 }

@@ -7,6 +7,16 @@ use std::fmt;
 /// strip all other `sealane.dev/` keys. So every Sealane release propagates it, and only the service's owner can set it.
 pub const TRAFFIC_POLICY_ANNOTATION: &str = "sealane.dev/traffic";
 
+/// The ServiceExport annotation that lets plain TCP connections move to another priority although their cluster still serves.
+/// It travels like [`TRAFFIC_POLICY_ANNOTATION`], and only with the value `enabled`.
+pub const TCP_FAILOVER_ANNOTATION: &str = "sealane.dev/tcp-failover";
+
+/// Whether the annotations of a service's oldest export enable [`TCP_FAILOVER_ANNOTATION`].
+#[must_use]
+pub fn allows_tcp_failover(annotations: &BTreeMap<String, String>) -> bool {
+    annotations.get(TCP_FAILOVER_ANNOTATION).is_some_and(|value| value == "enabled")
+}
+
 /// Which endpoints the callers of a service prefer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum TrafficPolicy {

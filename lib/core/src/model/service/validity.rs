@@ -82,6 +82,7 @@ pub fn export_of(
         labels,
         annotations,
         routing: Vec::new(),
+        protection: Box::default(),
     })
 }
 
