@@ -228,7 +228,6 @@ fn why_not_applied(status: &ReceivedStatus) -> Option<String> {
             format!("the namespace {} refuses routes from other clusters", status.service.namespace)
         }
         ReceivedEffect::Replaced => "an object of this cluster replaces it".to_owned(),
-        ReceivedEffect::SenderDown => format!("{} is withdrawn or unreachable", status.sender),
         ReceivedEffect::NotAccepted => {
             "it is invalid in this cluster, or conflicts with another object".to_owned()
         }

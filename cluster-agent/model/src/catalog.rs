@@ -272,7 +272,7 @@ fn build_shard(
         report_over_limit("ports", spec.ports.len(), limit.ports, &mut diagnostics);
         spec.ports.truncate(limit.ports as usize);
         // The objects' conditions say so if they are too large.
-        spec.routing = index.routing.federated(key).unwrap_or_default();
+        spec.routing = index.routing.federated(key, index.services.get(key)).unwrap_or_default();
         backends = match exit_facts {
             Some(_) => exit::backends(index, own, key, spec),
             None => endpoints::join(index, own, key, spec, &mut diagnostics),

@@ -8,6 +8,7 @@ use sealane_core::model::service::Tier;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::LaneVerdict;
 use sealane_core::view::Import;
+use sealane_route::drain::DrainedCluster;
 use std::sync::Arc;
 
 /// The inputs of the configuration that all proxies share.
@@ -29,6 +30,11 @@ impl<'a> ProxyConfigInputs<'a> {
     /// The import of a service, unless a ForeignService hides it.
     pub(crate) fn import(&self, service: &ServiceKey) -> Option<&'a Arc<Import>> {
         self.cached_view.import(service).filter(|_| !self.foreign.hidden_imports.contains(service))
+    }
+
+    /// The drain of this cluster or of a partner.
+    pub(crate) fn drain(&self, cluster: &ClusterName) -> Option<DrainedCluster> {
+        self.cached_view.peer(cluster)?.drain.as_deref().map(DrainedCluster::from)
     }
 }
 

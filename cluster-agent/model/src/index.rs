@@ -479,7 +479,11 @@ impl ClusterIndex {
         match key {
             IndexedObjectKey::Service(key) => {
                 self.routing.set_service(key, None);
-                affected_service(self.remove_service(key), key.clone())
+                if self.remove_service(key) {
+                    self.affected_by_service(key.clone())
+                } else {
+                    AffectedKeys::default()
+                }
             }
             IndexedObjectKey::Export(key) => {
                 affected_service(self.exports.remove(key).is_some(), key.clone())
@@ -539,12 +543,12 @@ impl ClusterIndex {
         for ip in &service.cluster_ips {
             link(&mut self.services_at, *ip, &key);
         }
-        if !service.has_selector && !service.cluster_ips.is_empty() {
+        if !service.has_selector() && !service.cluster_ips.is_empty() {
             self.selectorless.insert(key.clone());
         }
         self.routing.set_service(&key, Some(&service));
         self.services.insert(key.clone(), service);
-        affected_service(true, key)
+        self.affected_by_service(key)
     }
 
     /// Removes a Service. Returns whether it existed.

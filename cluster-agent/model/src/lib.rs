@@ -32,6 +32,7 @@ mod condition;
 mod config_inputs;
 pub mod config_journal;
 pub mod desired;
+pub mod drain;
 pub mod egress_status;
 pub mod foreign;
 pub mod gateway_ports;

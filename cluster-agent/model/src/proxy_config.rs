@@ -28,12 +28,13 @@ pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus, RuleVersion};
 
 use crate::catalog::{ExportBackend, ExportShard, ExportedExit, LocalCatalog, LocalCluster};
+use crate::drain::{DrainInputs, Drains, ImportDrain};
 use crate::foreign::{ForeignConfig, ForeignImport};
 use crate::gateway_ports::GatewayPortMap;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
 use crate::label_syntax::is_protocol;
 use crate::lanes::LaneVerdicts;
-use crate::routing::RouteTables;
+use crate::routing::{RouteTables, import_target};
 use crate::shared_map::{self, SharedMap};
 use crate::view::CachedView;
 use imbl::OrdMap;
@@ -43,9 +44,11 @@ use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream};
 use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
+use sealane_core::state::NamespaceGrant;
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
 use sealane_route::access::AccessTable;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -66,6 +69,8 @@ pub struct OutboundService {
     pub instances: BTreeMap<EndpointId, IpAddr>,
     /// Set if this is a ForeignService, which has an ordinary Service and no name in the ClusterSet.
     pub foreign: Option<ForeignUpstream>,
+    /// Set while one of the exporters is drained.
+    pub drain: Option<Arc<ImportDrain>>,
 }
 
 /// The addresses of an import.
@@ -111,7 +116,14 @@ impl OutboundService {
             traffic,
             instances: assigned.instances,
             foreign: None,
+            drain: None,
         }
+    }
+
+    /// The import for EndpointSlices, with the drains that they can express.
+    #[must_use]
+    pub fn marked_import(&self) -> Cow<'_, Import> {
+        self.drain.as_ref().map_or(Cow::Borrowed(&*self.import), |drain| Cow::Owned(drain.mark(&self.import)))
     }
 }
 
@@ -185,6 +197,8 @@ pub struct TrustedPeer {
     pub own: bool,
     /// The roots, if the peer is a foreign mesh.
     pub foreign: Option<ForeignRoots>,
+    /// The namespaces whose identities proxies accept from the peer.
+    pub identities: NamespaceGrant,
 }
 
 /// The configuration shared by all proxies of the cluster. Cheap to clone.
@@ -206,6 +220,8 @@ pub struct SharedProxyConfig {
     pub catalog: Arc<LocalCatalog>,
     /// The routes and TrafficPolicies of all Services and imports.
     pub routes: Arc<RouteTables>,
+    /// The drains of this cluster and its partners.
+    pub drains: Arc<Drains>,
     items: OrdMap<ViewKey, ViewItem>,
     verdicts: Arc<LaneVerdicts>,
     foreign: Arc<ForeignConfig>,
@@ -245,12 +261,34 @@ impl ProxyConfigChanges {
                 changed.peers.extend(config.meshes.keys().cloned());
             }
         }
+        changed.mark_drained_imports(before, inputs);
         if before.verdicts != **verdicts {
             // Rebuild all imports: any may have an endpoint in a cluster whose reachability changed, and such changes are
             // rare.
             changed.outbound.extend(cached_view.imports().map(|i| i.service.clone()));
         }
         changed
+    }
+
+    /// Marks the imports of the clusters whose drain has changed. While any is drained, also those of the clusters that got their
+    /// first gateway or lost their last, because that decides whether they can take the calls.
+    fn mark_drained_imports(&mut self, before: &SharedProxyConfig, inputs: &ProxyConfigInputs<'_>) {
+        let view = inputs.cached_view;
+        let has_changed = |cluster: &&ClusterName| {
+            let peer = view.peer(cluster);
+            let has_other_gateways = peer.is_some_and(|peer| {
+                peer.is_partner() && peer.probes.is_empty() == before.has_gateways(cluster)
+            });
+            before.drains.get(*cluster).copied() != inputs.drain(cluster)
+                || (has_other_gateways && !before.drains.is_empty())
+        };
+        let clusters: Vec<&ClusterName> = self.peers.iter().filter(has_changed).collect();
+        if !clusters.is_empty() {
+            let imports = view
+                .imports()
+                .filter(|import| clusters.iter().any(|cluster| import.clusters.contains(*cluster)));
+            self.outbound.extend(imports.map(|import| import.service.clone()));
+        }
     }
 
     /// The changed imports, each with whether it needs a virtual IP. An import needs one if it still exists and is not
@@ -310,25 +348,6 @@ impl SharedProxyConfig {
             ..self.clone()
         };
         let mut differs = self.revision != cached_view.revision || !Arc::ptr_eq(&self.catalog, catalog);
-        for service in &changed.outbound {
-            if let Some(ForeignImport { import, upstream }) = foreign.services.get(service) {
-                let made = OutboundService::of(import.clone(), assigned(service), TrafficPolicy::Spread);
-                let made = OutboundService { foreign: Some(upstream.clone()), ..made };
-                differs |= shared_map::set(&mut next.outbound, service, Some(made));
-                continue;
-            }
-            let made = inputs.import(service).map(|import| {
-                let strict = is_strict(&cached_view.items, service);
-                let import = with_local_endpoints(
-                    &apply_lane_verdicts(import, verdicts),
-                    own,
-                    catalog.shards.get(service),
-                    strict,
-                );
-                OutboundService::of(import, assigned(service), own.traffic)
-            });
-            differs |= shared_map::set(&mut next.outbound, service, made);
-        }
         for service in &changed.inbound {
             let made = catalog.shards.get(service).and_then(|shard| {
                 let strict = is_strict(&cached_view.items, service);
@@ -344,11 +363,75 @@ impl SharedProxyConfig {
                 cached_view.peer(cluster).map(peer).or_else(|| foreign_peer(foreign, cluster))
             };
             differs |= shared_map::set(&mut next.peers, cluster, made);
+            let drain = inputs.drain(cluster);
+            if next.drains.get(cluster) != drain.as_ref() {
+                let drains = Arc::make_mut(&mut next.drains);
+                drains.remove(cluster);
+                drains.extend(drain.map(|drain| (cluster.clone(), drain)));
+                differs = true;
+            }
         }
-        if let Some(routes) = self.routes.next(inputs, &changed.outbound, &changed.peers) {
-            (next.routes, differs) = (Arc::new(routes), true);
-        }
+        differs |= next.update_imports(inputs, &changed.outbound, assigned);
         differs.then_some(next)
+    }
+
+    /// Rebuilds these imports, the routes, and the drains that depend on either. Returns whether anything changed.
+    fn update_imports(
+        &mut self,
+        inputs: &ProxyConfigInputs<'_>,
+        services: &BTreeSet<ServiceKey>,
+        assigned: impl Fn(&ServiceKey) -> AssignedAddresses,
+    ) -> bool {
+        let ProxyConfigInputs { own, cached_view, catalog, verdicts, foreign } = *inputs;
+        let current = |service: &ServiceKey| {
+            let import = apply_lane_verdicts(inputs.import(service)?, verdicts);
+            Some(with_local_endpoints(
+                &import,
+                own,
+                catalog.shards.get(service),
+                is_strict(&cached_view.items, service),
+            ))
+        };
+        let mut imports: BTreeMap<ServiceKey, Option<Arc<Import>>> =
+            services.iter().map(|service| (service.clone(), current(service))).collect();
+        let routes = self.routes.next(inputs, &imports, &self.drains);
+        let mut differs = routes.is_some();
+        if let Some(routes) = routes {
+            for parent in routes.changed_parents(&self.routes).into_iter().filter(|_| !self.drains.is_empty())
+            {
+                imports.entry(parent.service).or_insert_with_key(current);
+            }
+            self.routes = Arc::new(routes);
+        }
+        for (service, import) in imports {
+            let made = match foreign.services.get(&service) {
+                Some(ForeignImport { import, upstream }) => Some(OutboundService {
+                    foreign: Some(upstream.clone()),
+                    ..OutboundService::of(import.clone(), assigned(&service), TrafficPolicy::Spread)
+                }),
+                None => import.map(|import| {
+                    let made = OutboundService::of(import, assigned(&service), own.traffic);
+                    let drain = self.plan_drain(&own.cluster, &made, &self.drains, &self.routes);
+                    OutboundService { drain: drain.map(Arc::new), ..made }
+                }),
+            };
+            differs |= shared_map::set(&mut self.outbound, &service, made);
+        }
+        differs
+    }
+
+    /// What `drains` do to an import under these routes. Both may be simulated.
+    #[must_use]
+    pub fn plan_drain(
+        &self,
+        own: &ClusterName,
+        outbound: &OutboundService,
+        drains: &Drains,
+        routes: &RouteTables,
+    ) -> Option<ImportDrain> {
+        let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
+        let routing = routes.routing_for(&import_target(&outbound.import.service), None);
+        ImportDrain::plan(inputs, &outbound.import, outbound.traffic, routing)
     }
 }
 
@@ -422,6 +505,7 @@ fn peer(peer: &Arc<sealane_core::view::Peer>) -> TrustedPeer {
         probes: peer.probes.to_vec(),
         own: false,
         foreign: None,
+        identities: peer.identities.clone(),
     }
 }
 
@@ -436,6 +520,7 @@ fn foreign_peer(foreign: &ForeignConfig, name: &ClusterName) -> Option<TrustedPe
         probes: Vec::new(),
         own: false,
         foreign: Some(roots),
+        identities: NamespaceGrant::all(),
     })
 }
 
@@ -449,6 +534,7 @@ fn own_peer(own: &LocalCluster) -> TrustedPeer {
         probes: own.gateways.clone(),
         own: true,
         foreign: None,
+        identities: NamespaceGrant::all(),
     }
 }
 

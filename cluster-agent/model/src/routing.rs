@@ -3,7 +3,9 @@
 //! [`RoutingObjects`] holds the cluster's own objects. [`RouteTables`] joins them with the imports and exports, and compiles
 //! only the parents that a change affects. [`RouteStatuses`] reports the result to the objects' authors.
 
+mod backend_failover;
 mod compat;
+mod copies;
 mod coverage;
 mod facts;
 mod federated;
@@ -15,6 +17,7 @@ mod outage;
 mod parent;
 mod protocol_mismatch;
 mod reason;
+mod received;
 mod status;
 mod wire;
 
@@ -24,21 +27,23 @@ pub use federated::{FEDERATED_CONDITION, ObjectsTooLarge};
 pub use inspect::ReceivedStatus;
 pub use offline::{OfflineReport, check_offline};
 pub use outage::ExportLoss;
-pub use parent::ReceivedEffect;
 pub use protocol_mismatch::{NON_HTTP_NAMES, NON_HTTP_PORTS, PROTOCOL_CONDITION};
+pub use received::ReceivedEffect;
 pub use status::{ProxyNames, RouteStatuses, RouteSupport};
 
 use crate::config_inputs::ProxyConfigInputs;
+use crate::drain::Drains;
 use crate::index::{ClusterIndex, IndexedRoute, RoutingObjects};
 use crate::multimap::MultiMap;
 use crate::shared_map::{self, SharedMap};
 use facts::{ExportFacts, ImportFacts};
 use parent::ParentRoutes;
-use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_core::name::{Namespace, ServiceKey};
+use sealane_core::view::Import;
 use sealane_route::compile::ParentStatus;
 use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
 use sealane_route::table::Routing;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Everything that the routes of a parent depend on.
@@ -113,21 +118,18 @@ impl RouteTables {
         self.recompile(inputs)
     }
 
-    /// The next version; `None` if no input changed. `services` and `peers` are those that may have changed.
+    /// The next version; `None` if no input changed. `imports` are the services that may have changed, each with its current import.
     pub(crate) fn next(
         &self,
         config: &ProxyConfigInputs<'_>,
-        services: &BTreeSet<ServiceKey>,
-        peers: &BTreeSet<ClusterName>,
+        imports: &BTreeMap<ServiceKey, Option<Arc<Import>>>,
+        drains: &Drains,
     ) -> Option<RouteTables> {
         let mut inputs = RoutingInputs { objects: config.catalog.routing.clone(), ..self.inputs.clone() };
         let mut differs = inputs.objects != self.inputs.objects;
-        let has_other_peers = peers.iter().any(|peer| *peer != config.own.cluster);
-        let all_imports = has_other_peers.then_some(&self.inputs.imports).into_iter().flatten();
-        let from_peers = all_imports.filter(|(_, facts)| facts.sender().is_some_and(|s| peers.contains(s)));
-        for service in services.iter().chain(from_peers.map(|(service, _)| service)) {
-            let import =
-                ImportFacts::of(config, service, self.inputs.imports.get(service).map(AsRef::as_ref));
+        for (service, import) in imports {
+            let before = self.inputs.imports.get(service).map(AsRef::as_ref);
+            let import = import.as_ref().map(|import| ImportFacts::of(config, import, drains, before));
             differs |= shared_map::set(&mut inputs.imports, service, import);
             differs |= shared_map::set(&mut inputs.exports, service, ExportFacts::of(config, service));
         }

@@ -243,7 +243,12 @@ impl ViewReceiver {
     fn hello(&self) -> wire::Hello {
         let mut hello = hello::hello(Some(self.federation));
         hello.features.push(hello::FEATURE_CHECKPOINTS.to_owned());
-        let features = [hello::FEATURE_SUMMARIES, hello::FEATURE_SERVER_LIST, hello::FEATURE_ROUTES];
+        let features = [
+            hello::FEATURE_SUMMARIES,
+            hello::FEATURE_SERVER_LIST,
+            hello::FEATURE_ROUTES,
+            hello::FEATURE_DRAINS,
+        ];
         hello.features.extend(features.map(str::to_owned));
         hello
     }

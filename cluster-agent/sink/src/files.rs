@@ -163,7 +163,7 @@ fn import(
     let path = format!("serviceimports/{}.{}.yaml", service.namespace, service.name);
     let text = render(&service_import(sources, outbound, &path, stamps))?;
     files.insert(path, text);
-    for slice in slices(&outbound.import) {
+    for slice in slices(&outbound.marked_import()) {
         let name = slice.metadata.name.clone().unwrap_or_default();
         files.insert(format!("endpointslices/{}.{name}.yaml", service.namespace), render(&slice)?);
     }

@@ -140,7 +140,7 @@ impl<'a> CallCollector<'a> {
                 }
             }
         }
-        if !accounts.is_empty() || index.services.get(service).is_some_and(|service| service.has_selector) {
+        if !accounts.is_empty() || index.services.get(service).is_some_and(|service| service.has_selector()) {
             self.add_accounts(service, accounts);
         }
     }

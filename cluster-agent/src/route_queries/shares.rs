@@ -1,6 +1,7 @@
 //! Computes each backend's and each cluster's share of a rule's traffic. `sealane_route::priority` decides, as in the proxies.
 
 use super::RouteQuerySources;
+use sealane_agent_model::drain::Drains;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::{OutboundService, SharedProxyConfig};
 use sealane_agent_model::routing::RouteTables;
@@ -37,6 +38,8 @@ pub(super) struct TrafficModel<'a> {
     pub(super) sharing: ConfigSharing,
     /// The simulated outages.
     pub(super) outages: &'a [AssumedOutage],
+    /// The real drains, or simulated ones.
+    pub(super) drains: &'a Drains,
 }
 
 pub(super) fn rule_name(kind: ObjectKind, rule: &Rule<Backend>) -> String {
@@ -114,7 +117,16 @@ impl<'a> TrafficModel<'a> {
         index: &'a ClusterIndex,
     ) -> Self {
         let (cluster, sharing) = (&sources.cluster, sources.lists.sharing);
-        TrafficModel { cluster, config, index, sharing, tables: &config.routes, ejections: &[], outages: &[] }
+        TrafficModel {
+            cluster,
+            config,
+            index,
+            sharing,
+            tables: &config.routes,
+            ejections: &[],
+            outages: &[],
+            drains: &config.drains,
+        }
     }
 
     /// A finding, with only what may leave the cluster.
@@ -227,14 +239,27 @@ impl<'a> TrafficModel<'a> {
         let mut observed = self.upstreams(outbound, port);
         observed.retain(|one| only.is_none_or(|only| only == one.upstream.cluster));
         let policy = self.tables.routing_for(&parent, None).and_then(|routing| routing.policy.as_ref());
-        let upstreams = observed.iter().map(|one| one.upstream);
-        let groups = policy.filter(|_| only.is_none()).and_then(|policy| {
-            UpstreamGroups::new(policy, Some(self.cluster), &outbound.import.candidates, upstreams)
-        });
         let fails_over = policy.and_then(|policy| policy.spec.failover_on_errors).unwrap_or(true);
         let mut clusters = BTreeMap::<&ClusterName, f64>::new();
-        for (one, share) in observed.iter().zip(expected_shares(&observed, groups.as_ref(), fails_over)) {
-            *clusters.entry(one.upstream.cluster).or_default() += share;
+        let ordering = policy.filter(|policy| only.is_none() && policy.spec.orders_clusters());
+        let drain = self
+            .config
+            .plan_drain(self.cluster, outbound, self.drains, self.tables)
+            .filter(|_| only.is_none());
+        let drain = drain.and_then(|mut drain| drain.ports.remove(&port.port)).unwrap_or_default();
+        for range in drain.percentile_ranges() {
+            let mut observed = observed.clone();
+            for ObservedUpstream { upstream, .. } in &mut observed {
+                upstream.priority = drain.priority(upstream.cluster, upstream.priority, range.start);
+            }
+            let groups = ordering.and_then(|policy| {
+                let upstreams = observed.iter().map(|one| one.upstream);
+                UpstreamGroups::new(policy, Some(self.cluster), &outbound.import.candidates, upstreams)
+            });
+            for (one, share) in observed.iter().zip(expected_shares(&observed, groups.as_ref(), fails_over)) {
+                *clusters.entry(one.upstream.cluster).or_default() +=
+                    share * f64::from(range.end - range.start) / 100.0;
+            }
         }
         let used = clusters.into_iter().filter(|(_, share)| *share > 0.0);
         BackendShare {
@@ -244,7 +269,7 @@ impl<'a> TrafficModel<'a> {
                     percent: percent(share * fraction),
                 })
                 .collect(),
-            policy: groups.and(policy).map(|policy| policy.name.clone()),
+            policy: ordering.map(|policy| policy.name.clone()),
             ..empty
         }
     }

@@ -45,7 +45,7 @@ pub(super) fn simulate(
     let mut simulation = Simulation { sent: sent(before, &tables, &callers), ..Simulation::default() };
     for sent in received {
         let (service, routing) = parse_sent(sent).map_err(|error| error.to_string())?;
-        tables = tables.with_received(&service, routing);
+        tables = tables.with_received(before.cluster, &service, routing);
         let statuses = tables.received_for(&service);
         let unused = statuses
             .iter()
@@ -213,7 +213,7 @@ fn sent(before: TrafficModel<'_>, after: &RouteTables, callers: &BTreeSet<Caller
             created_ms: created.0,
             spec: spec.to_string(),
         };
-        tables.objects().federated(service).unwrap_or_default().into_iter().map(encode).collect()
+        tables.objects().federated(service, None).unwrap_or_default().into_iter().map(encode).collect()
     };
     let services: BTreeSet<&ServiceKey> = callers.iter().map(|(parent, _)| &parent.service).collect();
     let exported = services.into_iter().filter(|service| before.config.catalog.shards.contains_key(*service));
@@ -233,11 +233,13 @@ fn parse_sent(sent: SentObjects) -> Result<(ServiceKey, FederatedRouting), NameE
         created: Millis(created_ms),
         spec: spec.into(),
         summary: String::new(),
+        parent_subsets: BTreeSet::new(),
     };
     let unready = sent.unready.iter().map(|(cluster, count)| Ok((cluster.parse()?, *count)));
     let routing = FederatedRouting {
         cluster: sent.cluster.parse()?,
         unready: unready.collect::<Result<_, NameError>>()?,
+        senders: Vec::new(),
         objects: sent.objects.into_iter().map(object).collect(),
     };
     Ok((ServiceKey::parse(&sent.service)?, routing))

@@ -30,17 +30,15 @@ pub struct CatalogUpload {
     pub lanes: Arc<LaneVerdicts>,
     /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
-    /// Whether the servers store the routes that travel with exports.
-    pub with_routes: bool,
+    /// The newest command version that the servers are known to store.
+    pub command_version: u32,
 }
 
 impl CatalogUpload {
     /// An export as the servers store it.
     fn export(&self, shard: &ExportShard) -> Export {
         let mut export = shard.export.clone();
-        if let (Ok(spec), false) = (&mut export.spec, self.with_routes) {
-            spec.routing.clear();
-        }
+        export.downgrade_to(self.command_version);
         export
     }
 

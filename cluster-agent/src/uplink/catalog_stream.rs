@@ -14,6 +14,7 @@ use sealane_agent_k8s::leader_election::{self, Leadership};
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
 use sealane_agent_model::gateway_state::GatewayLiveness;
 use sealane_agent_model::lanes::LaneVerdicts;
+use sealane_core::command::{OWNERSHIP_VERSION, ROUTES_VERSION};
 use sealane_core::identity::{InstanceId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterUid;
@@ -201,8 +202,11 @@ impl ExportLoop {
             liveness = liveness.with_draining_as_ready();
         }
         let gateways = self.own.gateway_records(&liveness);
-        let with_routes = hello::has_feature(server, hello::FEATURE_ROUTES);
-        CatalogUpload { own: self.own.clone(), catalog, lanes, gateways, with_routes }
+        let versions =
+            [(hello::FEATURE_OWNERSHIP, OWNERSHIP_VERSION), (hello::FEATURE_ROUTES, ROUTES_VERSION)];
+        let newest = versions.into_iter().find(|(feature, _)| hello::has_feature(server, feature));
+        let command_version = newest.map_or(1, |(_, version)| version);
+        CatalogUpload { own: self.own.clone(), catalog, lanes, gateways, command_version }
     }
 
     async fn session(
@@ -216,7 +220,10 @@ impl ExportLoop {
             None => SessionId::numbered(self.last_session_number, sealane_trust::random()?),
         };
         let mut hello = hello::hello(Some(self.store.membership().federation));
-        hello.features.extend([hello::FEATURE_ROUTES, hello::FEATURE_ADMISSION_QUEUE].map(str::to_owned));
+        hello.features.extend(
+            [hello::FEATURE_ROUTES, hello::FEATURE_OWNERSHIP, hello::FEATURE_ADMISSION_QUEUE]
+                .map(str::to_owned),
+        );
         let open = wire::Open {
             hello: Some(hello),
             session: id.0.to_vec(),

@@ -11,12 +11,14 @@
 //! - `findings`, `describe`: find shadowed rules, unusable backends and settings without effect in a compiled table;
 //!   describe objects in words.
 //! - `priority`: divides traffic between clusters by priority, weight and spill-over.
+//! - `drain`: decides which calls the drain of a cluster moves, and where to.
 //!
 //! Invariant: no I/O, clock or randomness.
 
 pub mod access;
 pub mod compile;
 pub mod describe;
+pub mod drain;
 pub mod duration;
 pub mod egress;
 pub mod filter;

@@ -1,5 +1,6 @@
 //! Parses one route or TrafficPolicy. Parsing never fails: what is invalid is recorded, so that the object gets its condition.
 
+mod canonical;
 mod filters;
 mod gateway;
 mod rules;
@@ -143,7 +144,7 @@ pub enum ObjectContent {
 pub struct RoutingObject {
     /// The metadata.
     pub meta: ObjectMetadata,
-    /// The `spec` as JSON. This is what travels: each importing cluster parses it again.
+    /// The `spec` as JSON. It travels as [`Self::canonical_spec`], and each importing cluster parses it again.
     pub spec: Arc<str>,
     /// The parents that are Services or ServiceImports.
     pub parents: Vec<ParentRef>,

@@ -5,6 +5,8 @@
 //!
 //! This is not part of `sealane-proto`, so that the generated code and `sealane-route` build in parallel.
 
+pub mod drain;
+
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use sealane_proto::agent::v1 as wire;

@@ -52,7 +52,12 @@ pub fn facts(kind: ServiceKind) -> IndexedObject {
     };
     IndexedObject::Service(
         key(),
-        crate::index::ServiceInfo { facts, cluster_ips: Box::default(), has_selector: true, external: None },
+        crate::index::ServiceInfo {
+            facts,
+            cluster_ips: Box::default(),
+            selection: Some(Default::default()),
+            external: None,
+        },
     )
 }
 

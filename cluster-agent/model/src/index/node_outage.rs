@@ -81,7 +81,7 @@ impl ClusterIndex {
             return AffectedKeys::default();
         };
         // The watch of nodes may have missed a short mark. Its effect shows in the slices that Kubernetes manages.
-        let is_managed = |service: &ServiceKey| self.services.get(service).is_some_and(|s| s.has_selector);
+        let is_managed = |service: &ServiceKey| self.services.get(service).is_some_and(|s| s.has_selector());
         let retained = self
             .marked_unready()
             .filter(|(key, pod, service)| self.outage.retains(key, pod) && is_managed(service));

@@ -15,6 +15,7 @@ use sealane_route::object::{
 };
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A route or a TrafficPolicy.
@@ -200,6 +201,15 @@ impl ClusterIndex {
             services: parents.map(|parent| parent.target.service.clone()).collect(),
             ..AffectedKeys::default()
         }
+    }
+
+    /// A Service affects its own export, and those whose federation-wide routes name it as a backend.
+    pub(super) fn affected_by_service(&self, key: ServiceKey) -> AffectedKeys {
+        let routes = self.routing.naming(&key).filter(|object| object.is_federated());
+        let mut services: BTreeSet<ServiceKey> =
+            routes.flat_map(|route| &route.parents).map(|parent| parent.target.service.clone()).collect();
+        services.insert(key);
+        AffectedKeys { services, ..AffectedKeys::default() }
     }
 
     /// Notes which backends of routes may have other endpoints after `changes`.

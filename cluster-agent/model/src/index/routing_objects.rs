@@ -85,6 +85,11 @@ impl RoutingObjects {
         self.by_parent.get(parent).filter_map(|key| self.objects.get(key)).map(AsRef::as_ref)
     }
 
+    /// The objects that name a Service as a parent or as a backend.
+    pub(super) fn naming(&self, service: &ServiceKey) -> impl Iterator<Item = &Arc<RoutingObject>> {
+        self.by_service.get(service).filter_map(|key| self.objects.get(key))
+    }
+
     /// The TrafficPolicies of a namespace.
     pub(crate) fn traffic_policies(
         &self,

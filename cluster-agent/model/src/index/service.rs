@@ -5,11 +5,13 @@ use super::{
     protocol,
 };
 use k8s_openapi::api::core::v1 as core_v1;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use sealane_core::labels::OPAQUE_PORTS;
 use sealane_core::model::service::{
     InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity,
 };
 use sealane_core::name::{PortName, ServiceKey, ServiceName};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -26,13 +28,51 @@ pub struct ServiceInfo {
     pub facts: ServiceFacts,
     /// The cluster IPs; empty for a headless Service.
     pub cluster_ips: Box<[IpAddr]>,
-    /// Whether the Service has a pod selector. Without one, its owner writes the endpoints.
-    pub has_selector: bool,
+    /// Which pods and which of their ports it selects. Without a selector, its owner writes the endpoints.
+    pub selection: Option<PodSelection>,
     /// The node ports and external addresses that are equivalent to the cluster IPs.
     pub external: Option<Box<ExternalFrontends>>,
 }
 
+/// The selector and the target ports of a Service, as hashes, which need less memory.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PodSelection {
+    labels: Box<[u64]>,
+    target_ports: Box<[u64]>,
+}
+
+impl PodSelection {
+    fn of(spec: &core_v1::ServiceSpec) -> Option<Self> {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let selector = spec.selector.as_ref().filter(|selector| !selector.is_empty())?;
+        let target = |port: &core_v1::ServicePort| match &port.target_port {
+            Some(IntOrString::String(name)) => hasher.hash_one(name),
+            Some(IntOrString::Int(number)) => hasher.hash_one(number),
+            None => hasher.hash_one(port.port),
+        };
+        Some(PodSelection {
+            labels: selector.iter().map(|label| hasher.hash_one(label)).collect(),
+            target_ports: spec.ports.iter().flatten().map(target).collect(),
+        })
+    }
+}
+
 impl ServiceInfo {
+    /// Whether the Service has a pod selector.
+    #[must_use]
+    pub fn has_selector(&self) -> bool {
+        self.selection.is_some()
+    }
+
+    /// Whether `other` selects every pod and every port that this Service selects.
+    #[must_use]
+    pub fn is_subset_of(&self, other: &ServiceInfo) -> bool {
+        self.selection.as_ref().zip(other.selection.as_ref()).is_some_and(|(own, other)| {
+            other.labels.iter().all(|label| own.labels.contains(label))
+                && own.target_ports.iter().all(|port| other.target_ports.contains(port))
+        })
+    }
+
     /// The primary cluster IP. `NodePort` and `LoadBalancer` Services have one too.
     #[must_use]
     pub fn cluster_ip(&self) -> Option<IpAddr> {
@@ -75,7 +115,7 @@ pub fn reduce(
     });
     let kind = ServiceKind::of(non_empty(spec.type_.as_deref()), spec.cluster_ip.as_deref());
     let cluster_ips = cluster_ips(&spec, field_errors);
-    let has_selector = spec.selector.as_ref().is_some_and(|selector| !selector.is_empty());
+    let selection = PodSelection::of(&spec);
     let mut ports = ports(spec.ports.unwrap_or_default(), field_errors)?;
     if let Some(list) = object.metadata.annotations.as_ref().and_then(|all| all.get(OPAQUE_PORTS)) {
         mark_opaque_ports(list, &mut ports, field_errors);
@@ -97,7 +137,7 @@ pub fn reduce(
         ),
         ip_families: families(&spec.ip_families.unwrap_or_default(), field_errors)?,
     };
-    Ok((key, ServiceInfo { facts, cluster_ips, has_selector, external }))
+    Ok((key, ServiceInfo { facts, cluster_ips, selection, external }))
 }
 
 fn cluster_ips(spec: &core_v1::ServiceSpec, field_errors: &mut FieldErrors) -> Box<[IpAddr]> {

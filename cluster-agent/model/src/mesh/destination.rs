@@ -313,7 +313,7 @@ impl ServiceLookup<'_> {
         let pod = index.pod_of(&self.key.namespace, endpoint);
         let is_unknown_pod = own.on_kubernetes && endpoint.pod.is_some() && pod.is_none();
         // Pod and EndpointSlice events arrive in any order. The missing pod may be meshed, so plaintext is not safe.
-        if is_unknown_pod && self.service.has_selector {
+        if is_unknown_pod && self.service.has_selector() {
             return None;
         }
         let ready = index.is_ready(endpoint, pod);

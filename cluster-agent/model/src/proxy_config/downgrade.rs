@@ -7,13 +7,17 @@
 
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::agent::v1::proxy_item_key::Kind as Key;
-use sealane_proto::agent::v1::{AccessPolicy, Mtls, ProxyDelta, ProxyItemKey, Routing, local_destination};
+use sealane_proto::agent::v1::{
+    AccessPolicy, DrainedCluster, Mtls, Outbound, ProxyDelta, ProxyItemKey, Routing, local_destination,
+};
 use sealane_proto::compat::{downgrade_import, is_short};
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::{
-    FEATURE_DENY_RULES, FEATURE_EGRESS, FEATURE_LONG_NAMES, FEATURE_TRAFFIC_POLICY_V2, has_feature,
+    FEATURE_DENY_RULES, FEATURE_DRAINS, FEATURE_EGRESS, FEATURE_LONG_NAMES, FEATURE_TRAFFIC_POLICY_V2,
+    has_feature,
 };
 use sealane_proto::required_features::{WITH_CAPTURE, is_enforced, of_enforced};
+use sealane_proto::types::v1::{Candidate, Protocol};
 use serde_json::Value;
 
 /// Rewrites a delta for the proxy with this hello.
@@ -21,6 +25,9 @@ pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
     downgrade_access_policies(delta, proxy);
     if !has_feature(proxy, FEATURE_TRAFFIC_POLICY_V2) {
         remove_traffic_policy_v2_fields(delta);
+    }
+    if !has_feature(proxy, FEATURE_DRAINS) {
+        mark_drained_candidates(delta);
     }
     if !has_feature(proxy, FEATURE_EGRESS) {
         delta.own_egress = None;
@@ -106,6 +113,26 @@ fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool
         policy.required_features.clear();
     }
     is_unsupported
+}
+
+/// A proxy without drains follows those that take all calls of all TCP ports, because their candidates become a last resort.
+fn mark_drained_candidates(delta: &mut ProxyDelta) {
+    for item in &mut delta.upserts {
+        let Some(Kind::Outbound(Outbound { import: Some(import), drains, .. })) = &mut item.kind else {
+            continue;
+        };
+        let drains = std::mem::take(drains);
+        let tcp_ports = import.ports.iter().filter(|port| port.protocol() == Protocol::Tcp).count();
+        if drains.is_empty() || drains.len() < tcp_ports {
+            continue;
+        }
+        let is_emptied = |candidate: &mut Candidate| {
+            let keeps_none =
+                |drained: &DrainedCluster| drained.cluster == candidate.cluster && drained.keep_percent == 0;
+            drains.iter().all(|port| port.clusters.iter().any(keeps_none))
+        };
+        import.draining.extend(import.candidates.extract_if(.., is_emptied));
+    }
 }
 
 /// Removes `failoverOnErrors` and `affinity.sessionCookie` from the route tables. A proxy refuses a table with an unknown field,

@@ -4,6 +4,7 @@
 //! cluster.
 
 use super::OutboundService;
+use crate::drain::ImportDrain;
 use crate::gateway_ports::{GatewayPortKey, GatewayPortMap};
 use crate::shared_map::{self, SharedMap};
 use sealane_core::model::foreign::ForeignUpstream;
@@ -24,6 +25,8 @@ pub struct GatewayImport {
     pub gateway_ports: Vec<(GatewayPortKey, u16)>,
     /// Set for a ForeignService.
     pub foreign: Option<ForeignUpstream>,
+    /// Set while one of the exporters is drained.
+    pub drain: Option<Arc<ImportDrain>>,
 }
 
 /// All imports that have gateway ports. Cheap to clone.
@@ -61,7 +64,8 @@ impl GatewayImport {
             let candidates = import.candidates.iter().filter(|c| via_remote_gateway(c)).cloned().collect();
             Arc::new(Import { candidates, ..Import::clone(import) })
         };
-        GatewayImport { import, traffic: outbound.traffic, gateway_ports, foreign: outbound.foreign.clone() }
+        let (foreign, drain) = (outbound.foreign.clone(), outbound.drain.clone());
+        GatewayImport { import, traffic: outbound.traffic, gateway_ports, foreign, drain }
     }
 }
 

@@ -102,6 +102,7 @@ pub fn spec() -> ExportSpec {
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
         routing: Vec::new(),
+        protection: Default::default(),
     }
 }
 
@@ -154,6 +155,8 @@ pub fn catalog(shards: &[(&str, ExportShard)]) -> Arc<LocalCatalog> {
 
 pub fn peer(cluster: &str) -> ViewItem {
     ViewItem::Peer(Arc::new(Peer {
+        identities: sealane_core::state::NamespaceGrant::all(),
+        drain: None,
         id: ClusterId(2),
         name: name(cluster),
         trust_domain: name(&format!("{cluster}.fed")),
@@ -194,6 +197,8 @@ pub fn exported(service: &str, importers: &[&str]) -> ViewItem {
         importers,
         strict: true,
         routing_owner: None,
+        is_routing_in_force: false,
+        required_policy: None,
     }))
 }
 

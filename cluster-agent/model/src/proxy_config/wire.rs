@@ -6,6 +6,7 @@ use super::{
     TrustedPeer,
 };
 use crate::catalog::ExportedExit;
+use crate::drain::ImportDrain;
 use crate::gateway_ports::GatewayPortKey;
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
@@ -40,6 +41,7 @@ fn outbound(value: &OutboundService) -> wire::Outbound {
         addresses: value.addresses.iter().map(|a| field::address_bytes(*a)).collect(),
         traffic: value.traffic.to_number(),
         foreign: value.foreign.as_ref().map(Wire::to_wire),
+        drains: drains(value.drain.as_deref()),
         ..Default::default()
     }
 }
@@ -59,7 +61,12 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
         by_request: false,
         routing: None,
         foreign: value.foreign.as_ref().map(Wire::to_wire),
+        drains: drains(value.drain.as_deref()),
     }
+}
+
+fn drains(drain: Option<&ImportDrain>) -> Vec<wire::PortDrain> {
+    drain.map(|drain| sealane_proto_policy::drain::encode(&drain.ports)).unwrap_or_default()
 }
 
 fn inbound(value: &InboundService) -> wire::Inbound {
@@ -118,6 +125,7 @@ fn peer(value: &TrustedPeer) -> wire::TrustedPeer {
         imports_from_us: value.imports_from_us,
         probes: field::to_list(&value.probes),
         own: value.own,
+        identities: field::to_identity_patterns(&value.identities),
         foreign: value.foreign.as_ref().map(Wire::to_wire),
     }
 }

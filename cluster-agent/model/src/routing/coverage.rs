@@ -3,7 +3,7 @@
 use super::RoutingInputs;
 use super::reason::RouteReason;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteGap};
-use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::name::ServiceKey;
 use sealane_core::text::name_list;
 use sealane_route::compile::RouteCondition;
 use sealane_route::object::{ObjectKey, Target, TargetKind};
@@ -37,21 +37,24 @@ pub(super) fn coverage_condition(
 ) -> RouteCondition {
     let sidecars = if parent.kind == TargetKind::Service { "meshed pods" } else { "pods with a sidecar" };
     let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import);
+    let exporters = || import.into_iter().flat_map(|import| &import.exporters);
+    let crosses_gateways = exporters().any(|(_, facts)| !facts.is_direct);
     let (reason, message) = match import {
         _ if object.namespace != parent.service.namespace => (
             RouteReason::SidecarsOnly,
             format!("Applies only to {sidecars} in the namespace {}", object.namespace),
         ),
-        Some(import) if in_gateways && import.clusters != import.direct_clusters => {
+        Some(_) if in_gateways && crosses_gateways => {
             let mut message =
                 format!("Applies to {sidecars}, and to calls that cross this cluster's gateways");
-            if !import.direct_clusters.is_empty() {
-                let direct = name_list(import.direct_clusters.iter().map(ClusterName::as_str));
+            let direct =
+                name_list(exporters().filter(|(_, facts)| facts.is_direct).map(|(name, _)| name.as_str()));
+            if !direct.is_empty() {
                 message += &format!("; other pods call the endpoints in {direct} without a proxy");
             }
             (RouteReason::SidecarsAndGateways, message)
         }
-        Some(import) if import.clusters != import.direct_clusters => (
+        Some(_) if crosses_gateways => (
             RouteReason::SidecarsOnly,
             format!("Applies only to {sidecars}: a gateway cannot forward to a backend in its own network"),
         ),

@@ -1,75 +1,119 @@
 //! What routing needs to know of an import or an export. Most endpoint changes leave it equal, so nothing is compiled again.
 
 use super::federated::ReceivedObjects;
-use crate::config_inputs::{ProxyConfigInputs, apply_lane_verdicts};
-use sealane_core::model::service::{Port, ServiceType, Tier};
-use sealane_core::name::{ClusterName, ServiceKey};
+use crate::config_inputs::ProxyConfigInputs;
+use crate::drain::{Drains, region_of};
+use sealane_core::model::routing::FederatedRouting;
+use sealane_core::model::service::{Port, ServiceType, Tier, allows_tcp_failover};
+use sealane_core::name::{ClusterName, ServiceKey, ServiceName};
 use sealane_core::state::LaneVerdict;
-use sealane_core::view::{CandidateRoute, ExportStatus, Import, Standing, UnreachableReason};
+use sealane_core::view::{CandidateRoute, ExportStatus, Import, UnreachableReason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// Whether an exporting cluster can take calls from this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Availability {
+    Serving,
+    /// It has no ready endpoint.
+    Empty,
+    /// It is withdrawn or unreachable.
+    Lost,
+}
+
+/// One exporting cluster of an import.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ExporterFacts {
+    pub(super) availability: Availability,
+    /// The share of its calls that stays; 100 unless it is drained.
+    pub(super) keep_percent: u8,
+    /// Whether it is this cluster, or its endpoints are dialed directly. This cluster's gateways forward to no such cluster.
+    pub(super) is_direct: bool,
+    pub(super) is_local: bool,
+    pub(super) region: Option<Box<str>>,
+}
 
 /// An import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportFacts {
     pub(super) is_headless: bool,
+    pub(super) allows_tcp_failover: bool,
     pub(super) ports: Vec<Port>,
     /// The exporting clusters.
-    pub(super) clusters: BTreeSet<ClusterName>,
-    /// This cluster, and those whose endpoints are dialed directly. This cluster's gateways forward to none of them.
-    pub(super) direct_clusters: BTreeSet<ClusterName>,
-    /// The objects that another cluster sent.
+    pub(super) exporters: BTreeMap<ClusterName, ExporterFacts>,
+    /// The objects in force, unless this cluster owns the service and is their only sender.
     pub(super) received: Option<Arc<ReceivedObjects>>,
-    /// Whether that cluster is withdrawn, or unreachable from here.
-    pub(super) is_sender_down: bool,
     /// The endpoints that are not ready, by cluster, as far as the servers report them.
     pub(super) unready: BTreeMap<ClusterName, u32>,
 }
 
 impl ImportFacts {
-    /// The facts of an import; `None` if the service is not imported. Objects that `before` has are not parsed again.
+    /// The facts of an import with this cluster's own endpoints and probe results. Objects that `before` has are not parsed again.
     pub(super) fn of(
         config: &ProxyConfigInputs<'_>,
-        service: &ServiceKey,
+        import: &Import,
+        drains: &Drains,
         before: Option<&Self>,
-    ) -> Option<Self> {
-        let (import, own) = (config.import(service)?, &config.own.cluster);
-        let sent =
-            import.routing.as_ref().filter(|r| r.cluster != *own && import.clusters.contains(&r.cluster));
-        let received = sent.map(|sent| match before.and_then(|before| before.received.as_ref()) {
-            Some(parsed) if parsed.is_parsed_from(sent) => parsed.clone(),
-            _ => Arc::new(ReceivedObjects::parse(service, sent.clone())),
-        });
-        let is_direct = |cluster: &&ClusterName| {
-            let mut paths = import.candidates.iter().filter(|c| c.cluster == **cluster).peekable();
-            *cluster == own
-                || (paths.peek().is_some() && paths.all(|c| matches!(c.path, CandidateRoute::Direct { .. })))
+    ) -> Self {
+        let (service, own) = (&import.service, &config.own.cluster);
+        let owner = config.cached_view.export(service).and_then(|status| status.routing_owner.as_ref());
+        let is_only_own = |sent: &FederatedRouting| {
+            sent.cluster == *own && sent.senders.len() <= 1 && owner.is_none_or(|owner| owner == own)
         };
-        Some(ImportFacts {
+        let received = import.routing.as_ref().filter(|sent| !is_only_own(sent)).map(|sent| {
+            ReceivedObjects::of(
+                service,
+                own,
+                sent.clone(),
+                before.and_then(|before| before.received.as_ref()),
+            )
+        });
+        ImportFacts {
             is_headless: import.service_type == ServiceType::Headless,
+            allows_tcp_failover: allows_tcp_failover(&import.annotations),
             ports: import.ports.clone(),
-            clusters: import.clusters.clone(),
-            direct_clusters: import.clusters.iter().filter(is_direct).cloned().collect(),
+            exporters: exporters(config, import, drains),
             received,
-            is_sender_down: sent.is_some_and(|sent| is_down(config, import, &sent.cluster)),
             unready: import.routing.as_ref().map(|routing| routing.unready.clone()).unwrap_or_default(),
-        })
-    }
-
-    /// The other cluster that sent routes or a policy.
-    pub(super) fn sender(&self) -> Option<&ClusterName> {
-        self.received.as_ref().map(|received| received.sender())
+        }
     }
 }
 
-fn is_down(config: &ProxyConfigInputs<'_>, import: &Arc<Import>, cluster: &ClusterName) -> bool {
+fn exporters(
+    config: &ProxyConfigInputs<'_>,
+    import: &Import,
+    drains: &Drains,
+) -> BTreeMap<ClusterName, ExporterFacts> {
     use UnreachableReason::{ClusterWithdrawn, NoBundle, NoGateway};
-    let import = apply_lane_verdicts(import, config.verdicts);
-    let mut candidates = import.candidates.iter().filter(|c| c.cluster == *cluster).peekable();
-    config.cached_view.peer(cluster).is_some_and(|peer| peer.standing == Standing::Withdrawn)
-        || matches!(config.verdicts.get(cluster), Some((LaneVerdict::Down, _)))
-        || matches!(import.unreached.get(cluster), Some(ClusterWithdrawn | NoBundle | NoGateway))
-        || (candidates.peek().is_some() && candidates.all(|candidate| candidate.tier == Tier::Avoided))
+    let without_candidates = |cluster: &ClusterName| {
+        let is_lost = matches!(config.verdicts.get(cluster), Some((LaneVerdict::Down, _)))
+            || matches!(import.unreached.get(cluster), Some(ClusterWithdrawn | NoBundle | NoGateway));
+        let is_local = *cluster == config.own.cluster;
+        let facts = ExporterFacts {
+            availability: if is_lost { Availability::Lost } else { Availability::Empty },
+            keep_percent: drains.get(cluster).map_or(100, |drain| drain.keep_percent),
+            is_direct: is_local,
+            is_local,
+            region: None,
+        };
+        (cluster.clone(), facts)
+    };
+    let mut exporters: BTreeMap<_, _> = import.clusters.iter().map(without_candidates).collect();
+    let mut behind_gateways = BTreeSet::new();
+    for candidate in &import.candidates {
+        let Some(exporter) = exporters.get_mut(&candidate.cluster) else { continue };
+        if candidate.tier == Tier::Avoided {
+            exporter.availability = Availability::Lost;
+        } else if !candidate.draining {
+            exporter.availability = Availability::Serving;
+        }
+        if matches!(candidate.path, CandidateRoute::Gateway { .. }) {
+            behind_gateways.insert(&candidate.cluster);
+        }
+        exporter.is_direct = !behind_gateways.contains(&candidate.cluster);
+        exporter.region = exporter.region.take().or_else(|| region_of(candidate).map(Box::from));
+    }
+    exporters
 }
 
 /// A valid export of this cluster.
@@ -81,6 +125,8 @@ pub(super) struct ExportFacts {
     pub(super) ports: Vec<Port>,
     /// The number of endpoints that are not ready.
     pub(super) unready: u32,
+    /// The Service backends of its routes that select only its own pods.
+    pub(super) parent_subsets: BTreeSet<ServiceName>,
     /// What the servers say of the export.
     pub(super) status: Option<Arc<ExportStatus>>,
 }
@@ -94,11 +140,16 @@ impl ExportFacts {
             is_headless: spec.service_type == ServiceType::Headless,
             ports: spec.ports.clone(),
             unready: shard.endpoints().map(|endpoint| u32::from(!endpoint.ready)).sum(),
+            parent_subsets: spec
+                .routing
+                .iter()
+                .flat_map(|object| object.parent_subsets.iter().cloned())
+                .collect(),
             status: config.cached_view.export(service).cloned(),
         })
     }
 
-    /// The other cluster that has the right to send routes for this service.
+    /// The owner of the service, if it is another cluster.
     pub(super) fn other_owner(&self) -> Option<&ClusterName> {
         self.status.as_ref()?.routing_owner.as_ref().filter(|owner| **owner != self.cluster)
     }

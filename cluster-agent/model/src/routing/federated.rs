@@ -4,7 +4,7 @@
 
 use super::reason::RouteReason;
 use super::{RoutingInputs, import_target};
-use crate::index::{RoutingObjects, is_object_name};
+use crate::index::{RoutingObjects, ServiceInfo, is_object_name};
 use sealane_core::diagnostics::requests::{MAX_SUMMARY_ENTRIES, RoutingObjectSummary};
 use sealane_core::model::routing::{FederatedObject, FederatedRouting, MAX_FEDERATED_BYTES};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -63,21 +63,36 @@ impl RoutingObjects {
         self.all().flat_map(of_object).take(MAX_SUMMARY_ENTRIES).collect()
     }
 
-    /// The objects that travel with the export of `service`.
+    /// The objects that travel with the export of `service`. Without its Service `own`, no backend counts as a subset of it.
     ///
     /// # Errors
     /// Fails with their size if it exceeds [`MAX_FEDERATED_BYTES`]. Then none travels, because a part of the routes would
     /// answer the other requests with 404.
-    pub fn federated(&self, service: &ServiceKey) -> Result<Vec<FederatedObject>, ObjectsTooLarge> {
+    pub fn federated(
+        &self,
+        service: &ServiceKey,
+        own: Option<&ServiceInfo>,
+    ) -> Result<Vec<FederatedObject>, ObjectsTooLarge> {
         let parent = import_target(service);
         let objects = self.of_parent(&parent).filter(|o| travels_with(o, &parent) && o.content.is_ok());
+        let is_subset = |backend: &&Target| {
+            backend.kind == TargetKind::Service
+                && self
+                    .service(&backend.service)
+                    .zip(own)
+                    .is_some_and(|(backend, own)| backend.is_subset_of(own))
+        };
         let encode = |object: &RoutingObject| FederatedObject {
             kind: object.meta.key.kind.as_str().to_owned(),
             name: object.meta.key.name.clone(),
             generation: object.meta.generation,
             created: object.meta.created,
-            spec: object.spec.clone(),
+            spec: object.canonical_spec(),
             summary: summary(object),
+            parent_subsets: own_backends(object)
+                .filter(is_subset)
+                .map(|backend| backend.service.name.clone())
+                .collect(),
         };
         let mut objects: Vec<FederatedObject> = objects.map(encode).collect();
         objects.sort();
@@ -123,16 +138,34 @@ fn summary(object: &RoutingObject) -> String {
     text
 }
 
-/// The objects that another cluster sent with an import.
+/// The objects in force that came with an import.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ReceivedObjects {
     sent: Arc<FederatedRouting>,
-    pub(super) objects: Vec<RoutingObject>,
+    own: ClusterName,
+    pub(super) objects: Arc<[RoutingObject]>,
 }
 
 impl ReceivedObjects {
+    /// The objects for the cluster `own`. Those that `before` has are not parsed again.
+    pub(super) fn of(
+        import: &ServiceKey,
+        own: &ClusterName,
+        sent: Arc<FederatedRouting>,
+        before: Option<&Arc<Self>>,
+    ) -> Arc<Self> {
+        let before = before.filter(|before| before.sent.objects == sent.objects);
+        if let Some(same) = before
+            .filter(|before| (&before.sent.cluster, &before.sent.senders) == (&sent.cluster, &sent.senders))
+        {
+            return same.clone();
+        }
+        let objects = before.map_or_else(|| Self::parse(import, &sent), |before| before.objects.clone());
+        Arc::new(ReceivedObjects { sent, own: own.clone(), objects })
+    }
+
     /// Parses untrusted objects in the namespace of `import`.
-    pub(super) fn parse(import: &ServiceKey, sent: Arc<FederatedRouting>) -> Self {
+    fn parse(import: &ServiceKey, sent: &FederatedRouting) -> Arc<[RoutingObject]> {
         let parent = import_target(import);
         let parse = |(sent, spec): (&FederatedObject, Value)| {
             let kind = ObjectKind::parse(&sent.kind).filter(|_| is_object_name(&sent.name))?;
@@ -151,8 +184,7 @@ impl ReceivedObjects {
         let specs: Vec<(_, Value)> =
             specs.filter_map(|o| Some((o, serde_json::from_str(&o.spec).ok()?))).collect();
         let fits = Self::fit_regex_limit(specs.iter().map(|(_, spec)| spec.to_string()));
-        let objects = specs.into_iter().filter(|_| fits).filter_map(parse).collect();
-        ReceivedObjects { sent, objects }
+        specs.into_iter().filter(|_| fits).filter_map(parse).collect()
     }
 
     /// Counts in normalized JSON, because parsing compiles each expression into far more memory than its text has.
@@ -161,23 +193,32 @@ impl ReceivedObjects {
             <= MAX_REGEXES_PER_PORT
     }
 
-    pub(super) fn is_parsed_from(&self, sent: &FederatedRouting) -> bool {
-        self.sent.cluster == sent.cluster && self.sent.objects == sent.objects
-    }
-
     /// Says how many objects were dropped, if any.
     pub(super) fn parse_problem(&self) -> Option<String> {
         let (sent, dropped) = (self.sent.objects.len(), self.sent.objects.len() - self.objects.len());
         (dropped > 0).then(|| format!("{dropped} of {sent} objects cannot be read or exceed a limit"))
     }
 
-    /// The `spec` of an object as it was sent.
-    pub(super) fn sent_spec(&self, key: &ObjectKey) -> Option<&Arc<str>> {
-        let sent =
-            self.sent.objects.iter().find(|sent| sent.kind == key.kind.as_str() && sent.name == key.name);
-        sent.map(|sent| &sent.spec)
+    fn position(&self, key: &ObjectKey) -> Option<usize> {
+        self.sent.objects.iter().position(|sent| sent.kind == key.kind.as_str() && sent.name == key.name)
     }
 
+    /// An object as it was sent.
+    pub(super) fn sent(&self, key: &ObjectKey) -> Option<&FederatedObject> {
+        self.sent.objects.get(self.position(key)?)
+    }
+
+    /// The clusters that send an object, in their order.
+    pub(super) fn senders(&self, key: &ObjectKey) -> impl Iterator<Item = &ClusterName> + use<'_> {
+        self.position(key).into_iter().flat_map(|position| self.sent.senders_of(position))
+    }
+
+    /// Whether a cluster other than this one sends an object.
+    pub(super) fn has_other_sender(&self, key: &ObjectKey) -> bool {
+        self.senders(key).any(|sender| *sender != self.own)
+    }
+
+    /// The first sender that may serve the import.
     pub(super) fn sender(&self) -> &ClusterName {
         &self.sent.cluster
     }
@@ -188,7 +229,7 @@ pub(super) fn own_backends(object: &RoutingObject) -> impl Iterator<Item = &Targ
     object.backends().filter(|backend| backend.service.namespace == object.meta.key.namespace)
 }
 
-fn federated(reason: RouteReason, message: String) -> RouteCondition {
+pub(super) fn federated(reason: RouteReason, message: String) -> RouteCondition {
     reason.condition(FEDERATED_CONDITION, message)
 }
 
@@ -205,10 +246,7 @@ pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> Route
     let Some(export) = inputs.exports.get(service) else {
         return local(RouteReason::NotExported, format!("this cluster does not export {service}"));
     };
-    if let Some(owner) = export.other_owner() {
-        return federated(RouteReason::Conflicted, conflict_message(service, owner));
-    }
-    if let Err(too_large) = inputs.objects.federated(service) {
+    if let Err(too_large) = inputs.objects.federated(service, None) {
         return local(RouteReason::TooLarge, too_large.message(service));
     }
     if let Some(Err(refusal)) = export.status.as_ref().map(|status| &status.ready) {
@@ -230,16 +268,17 @@ pub(super) fn backend_condition(
     inputs: &RoutingInputs,
     parent: &Target,
     route: &RoutingObject,
+    senders: &[&ClusterName],
 ) -> Option<RouteCondition> {
     let export = inputs.exports.get(&parent.service)?;
     let importers = &export.status.as_ref()?.importers;
     own_backends(route).find_map(|backend| {
         let status = inputs.exports.get(&backend.service).and_then(|export| export.status.as_ref());
-        let is_shared = backend.kind == TargetKind::Import
-            && inputs
-                .imports
-                .get(&backend.service)
-                .is_some_and(|i| i.clusters.iter().any(|c| *c != export.cluster));
+        let mut exporters =
+            inputs.imports.get(&backend.service).into_iter().flat_map(|import| import.exporters.keys());
+        let is_shared = exporters.any(|cluster| {
+            *cluster != export.cluster && (backend.kind == TargetKind::Import || senders.contains(&cluster))
+        });
         let Some(status) = status.filter(|status| status.ready.is_ok()) else {
             let message =
                 format!("Other clusters cannot call the backend {backend}: this cluster does not export it");
@@ -251,8 +290,4 @@ pub(super) fn backend_condition(
             format!("Calls from {names} to the backend {backend} may fail: its export does not admit them");
         (!names.is_empty()).then(|| federated(RouteReason::BackendNotImported, message))
     })
-}
-
-pub(super) fn conflict_message(service: &ServiceKey, owner: &ClusterName) -> String {
-    format!("Only {owner}, which has the oldest export of {service}, may send its routes and policies")
 }

@@ -2,9 +2,10 @@
 
 use super::coverage::RATE_LIMITED_CONDITION;
 use super::federated::FEDERATED_CONDITION;
-use super::parent::{ParentRoutes, ReceivedEffect};
+use super::parent::ParentRoutes;
 use super::protocol_mismatch::PROTOCOL_CONDITION;
 use super::reason::RouteReason;
+use super::received::ReceivedEffect;
 use super::{RouteTables, RoutingInputs, import_target};
 use crate::index::RoutingObjects;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
@@ -64,7 +65,7 @@ pub(super) fn of_parent(
             .iter()
             .any(|outcome| outcome.effects.get(&object.meta.key) == Some(&ReceivedEffect::Applied))
     };
-    let sent = import.iter().flat_map(|import| &import.received).flat_map(|sent| &sent.objects);
+    let sent = import.iter().flat_map(|import| &import.received).flat_map(|sent| sent.objects.iter());
     let mut objects: Vec<&RoutingObject> = sent.filter(is_applied).collect();
     let received: BTreeSet<String> = objects.iter().map(|object| object.meta.key.to_string()).collect();
     objects.extend(inputs.objects.of_parent(parent));
@@ -72,7 +73,7 @@ pub(super) fn of_parent(
     let tables: Vec<_> = routes.tables().collect();
     let mut findings = policy_findings(&tables, ports);
     let is_exporter =
-        |name: &str| import.is_some_and(|import| import.clusters.iter().any(|c| c.as_str() == name));
+        |name: &str| import.is_some_and(|import| import.exporters.keys().any(|c| c.as_str() == name));
     findings.retain(|finding| finding.kind != FindingKind::UnknownCluster || !is_exporter(&finding.name));
     findings.extend(tables.iter().flat_map(|table| route_findings(table, &objects)));
     if let Some(outcome) = &routes.received {

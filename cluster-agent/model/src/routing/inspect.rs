@@ -39,7 +39,7 @@ impl RouteTables {
                 key: object.meta.key.clone(),
                 service: service.clone(),
                 sender: received.sender().clone(),
-                spec: received.sent_spec(&object.meta.key)?.clone(),
+                spec: received.sent(&object.meta.key)?.spec.clone(),
                 effect: outcome.effects.get(&object.meta.key)?.clone(),
                 missing_backend: outcome.missing_backends.get(&object.meta.key).cloned(),
             })
@@ -63,8 +63,7 @@ impl RouteTables {
     /// The objects with this key that other clusters sent.
     #[must_use]
     pub fn received(&self, key: &ObjectKey) -> Vec<ReceivedStatus> {
-        let carries =
-            |import: &ImportFacts| import.received.as_ref().is_some_and(|r| r.sent_spec(key).is_some());
+        let carries = |import: &ImportFacts| import.received.as_ref().is_some_and(|r| r.sent(key).is_some());
         let imports =
             self.inputs.imports.iter().filter(|(s, import)| s.namespace == key.namespace && carries(import));
         imports
@@ -75,11 +74,16 @@ impl RouteTables {
 
     /// The tables as they would be if an import carried `sent`.
     #[must_use]
-    pub fn with_received(&self, service: &ServiceKey, sent: FederatedRouting) -> RouteTables {
+    pub fn with_received(
+        &self,
+        own: &ClusterName,
+        service: &ServiceKey,
+        sent: FederatedRouting,
+    ) -> RouteTables {
         let mut inputs = self.inputs.clone();
         let import = inputs.imports.get(service).map(|import| ImportFacts {
             unready: sent.unready.clone(),
-            received: Some(Arc::new(ReceivedObjects::parse(service, Arc::new(sent)))),
+            received: Some(ReceivedObjects::of(service, own, Arc::new(sent), None)),
             ..ImportFacts::clone(import)
         });
         shared_map::set(&mut inputs.imports, service, import);

@@ -81,7 +81,7 @@ fn check_table(parent: &Target, objects: &[&RoutingObject], report: &mut Offline
 
 /// Why the federation-wide objects of a service are not sent, or no importer reads them.
 fn federation_refusal(all: &RoutingObjects, parent: &Target) -> Option<String> {
-    match all.federated(&parent.service) {
+    match all.federated(&parent.service, None) {
         Err(too_large) => Some(too_large.message(&parent.service)),
         Ok(sent) => (!ReceivedObjects::fit_regex_limit(sent.iter().map(|object| &*object.spec))).then(|| {
             format!("the federation-wide routes of {parent} exceed the limit of {MAX_REGEXES_PER_PORT} regular expressions")

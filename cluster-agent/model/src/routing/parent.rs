@@ -1,12 +1,15 @@
 //! Compiles the routes and the policy of one Service or import, for each group of callers.
 
 use super::RoutingInputs;
+use super::backend_failover::{self, exporting_senders};
+use super::copies::{Copies, CopyRole};
 use super::coverage::{coverage_condition, ingress_only_condition, rate_limit_condition};
-use super::federated::{self, own_backends, travels_with};
+use super::facts::Availability;
+use super::federated::{self, travels_with};
 use super::reason::RouteReason;
+use super::received::ReceivedOutcome;
 use super::{findings, protocol_mismatch};
 use sealane_core::diagnostics::findings::ConfigFinding;
-use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
 use sealane_core::model::service::{Port, Protocol, ServiceKind};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::compile::{CompiledRouting, ParentStatus, RouteCondition, compile};
@@ -30,34 +33,6 @@ impl Table {
     }
 }
 
-/// Whether an object that another cluster sent applies here.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReceivedEffect {
-    /// It applies.
-    Applied,
-    /// The namespace refuses objects from other clusters.
-    Refused,
-    /// An object of this cluster replaces it.
-    Replaced,
-    /// Its cluster is withdrawn or unreachable.
-    SenderDown,
-    /// It is invalid here, or conflicts with another object.
-    NotAccepted,
-}
-
-/// What became of the objects that another cluster sent.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct ReceivedOutcome {
-    pub(super) sender: ClusterName,
-    pub(super) effects: BTreeMap<ObjectKey, ReceivedEffect>,
-    /// For each route that applies, its first backend or mirror that this cluster does not import.
-    pub(super) missing_backends: BTreeMap<ObjectKey, Target>,
-    /// Why they do not apply as written.
-    pub(super) problems: Vec<String>,
-    /// The findings in their fields and conditions.
-    pub(super) findings: Vec<ConfigFinding>,
-}
-
 /// The compiled objects of one parent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ParentRoutes {
@@ -79,13 +54,14 @@ pub(super) struct ParentRoutes {
 impl ParentRoutes {
     /// Compiles a parent; `None` if no object names it.
     pub(super) fn compile(inputs: &RoutingInputs, parent: &Target) -> Option<Self> {
-        let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import);
-        let received = import.iter().flat_map(|import| &import.received).flat_map(|sent| &sent.objects);
+        let copies = Copies::of(inputs, parent);
+        let (import, received) =
+            (copies.import, copies.received().into_iter().flat_map(|sent| sent.objects.iter()));
         let all: Vec<&RoutingObject> = inputs.objects.of_parent(parent).chain(received).collect();
-        if all.is_empty() && import.is_none_or(|import| import.received.is_none()) {
+        if all.is_empty() && copies.received().is_none() {
             return None;
         }
-        let compiler = ParentCompiler { inputs, parent };
+        let compiler = ParentCompiler { inputs, parent, copies };
         let mut groups: BTreeMap<&Namespace, Vec<&RoutingObject>> = BTreeMap::new();
         for object in inputs.objects.of_parent(parent) {
             groups.entry(&object.meta.key.namespace).or_default().push(object);
@@ -143,9 +119,10 @@ impl ParentRoutes {
     }
 }
 
-struct ParentCompiler<'a> {
-    inputs: &'a RoutingInputs,
-    parent: &'a Target,
+pub(super) struct ParentCompiler<'a> {
+    pub(super) inputs: &'a RoutingInputs,
+    pub(super) parent: &'a Target,
+    pub(super) copies: Copies<'a>,
 }
 
 fn check_port(backend: &Target, ports: &[Port], number: u16) -> Result<(), RouteCondition> {
@@ -157,8 +134,8 @@ fn check_port(backend: &Target, ports: &[Port], number: u16) -> Result<(), Route
 
 impl<'a> ParentCompiler<'a> {
     /// The parent's ports, or why it cannot be a parent.
-    fn ports(&self) -> Result<&'a [Port], RouteCondition> {
-        let ParentCompiler { inputs, parent } = *self;
+    pub(super) fn ports(&self) -> Result<&'a [Port], RouteCondition> {
+        let ParentCompiler { inputs, parent, .. } = *self;
         let missing = || RouteReason::NoMatchingParent.rejected(format!("{parent} does not exist"));
         let reject = |kind| RouteReason::UnsupportedValue.rejected(no_cluster_ip_message(parent, kind));
         if parent.kind == TargetKind::Service {
@@ -177,47 +154,47 @@ impl<'a> ParentCompiler<'a> {
 
     /// Like [`Self::ports`], for a TrafficPolicy. An ingress needs no cluster IP to apply that of its backend.
     fn policy_ports(&self) -> Result<&'a [Port], RouteCondition> {
-        let ParentCompiler { inputs, parent } = *self;
+        let ParentCompiler { inputs, parent, .. } = *self;
         match inputs.objects.service(&parent.service).filter(|_| inputs.objects.is_ingress_backend(parent)) {
             Some(service) if service.facts.kind != ServiceKind::ExternalName => Ok(&service.facts.ports),
             _ => self.ports(),
         }
     }
 
-    /// Compiles the objects of the parent's own namespace. Where they have no route or no policy, those of another cluster apply.
-    fn producer(&self, objects: Vec<&RoutingObject>) -> (CompiledRouting, Option<ReceivedOutcome>) {
-        let ParentCompiler { inputs, parent } = *self;
-        let export = inputs.exports.get(&parent.service);
+    /// Compiles the objects of the parent's own namespace, with those that other clusters sent.
+    fn producer(&self, objects: Vec<&'a RoutingObject>) -> (CompiledRouting, Option<ReceivedOutcome>) {
+        let ParentCompiler { inputs, parent, ref copies } = *self;
         let (conflicted, objects): (Vec<_>, Vec<_>) =
             objects.into_iter().partition(|object| self.is_conflicted(object));
-        let mut compiled = self.compile_own(objects);
-        if let Some(owner) = self.other_owner() {
-            let conflict =
-                RouteReason::Conflicted.rejected(federated::conflict_message(&parent.service, owner));
+        let objects: Vec<_> = objects.into_iter().map(|object| copies.with_common_age(object)).collect();
+        let objects: Vec<&RoutingObject> = objects.iter().map(AsRef::as_ref).collect();
+        let mut compiled = self.compile_own(objects.clone());
+        let received = self.add_received(&mut compiled, &objects);
+        if let Some(message) = copies.conflict_message() {
+            let conflict = RouteReason::Conflicted.rejected(message);
             let resolve =
                 |object: &RoutingObject, backend: &Target, port| self.resolve(object, backend, port);
             compiled.statuses.extend(compile(parent, Err(&conflict), conflicted, resolve).statuses);
         }
         let routing = &mut compiled.routing;
-        let received = self.add_received(routing);
+        backend_failover::apply(inputs, parent, copies, routing);
         if let Some(policy) = routing.policy.as_mut().filter(|p| p.spec.spill_below_healthy_percent.is_some())
         {
-            let others = inputs.imports.get(&parent.service).into_iter().flat_map(|import| &import.unready);
+            let (import, export) = (inputs.imports.get(&parent.service), inputs.exports.get(&parent.service));
+            let others = import.into_iter().flat_map(|import| &import.unready);
             let counts = others.chain(export.map(|export| (&export.cluster, &export.unready)));
+            // Pods that are replaced in a drained cluster must not make the others spill.
+            let is_emptied =
+                |cluster| import.and_then(|i| i.exporters.get(cluster)).is_some_and(|e| e.keep_percent == 0);
+            let counts = counts.filter(|(cluster, _)| !is_emptied(*cluster));
             policy.unready = counts.map(|(cluster, count)| (cluster.to_string(), *count)).collect();
             policy.unready.retain(|_, count| *count > 0);
         }
         (compiled, received)
     }
 
-    /// The other cluster that has the oldest export of the parent.
-    fn other_owner(&self) -> Option<&'a ClusterName> {
-        self.inputs.exports.get(&self.parent.service)?.other_owner()
-    }
-
-    /// Whether an object is federation-wide, although only another cluster may send such objects.
     fn is_conflicted(&self, object: &RoutingObject) -> bool {
-        self.other_owner().is_some() && travels_with(object, self.parent)
+        self.copies.role(&object.meta.key) == CopyRole::Conflicted
     }
 
     /// The policy that limits the requests to the parent's pods in this cluster.
@@ -225,7 +202,7 @@ impl<'a> ParentCompiler<'a> {
     /// A rate limit also acts on local callers, and refuses what is not HTTP. So only the cluster's own policies count. It
     /// affects no other cluster, so it holds even if the rest of its policy is conflicted.
     fn rate_limit_policy(&self) -> Option<ActivePolicy> {
-        let ParentCompiler { inputs, parent } = *self;
+        let ParentCompiler { inputs, parent, .. } = *self;
         if parent.kind == TargetKind::Import && !inputs.exports.contains_key(&parent.service) {
             return None;
         }
@@ -261,91 +238,67 @@ impl<'a> ParentCompiler<'a> {
         compiled
     }
 
-    /// Adds the routes that another cluster sent if `routing` has none, and likewise the policy.
-    fn add_received(&self, routing: &mut Routing) -> Option<ReceivedOutcome> {
-        let ParentCompiler { inputs, parent } = *self;
-        let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import)?;
-        let received = import.received.as_ref()?;
-        let is_refused = inputs.objects.refuses_federated(&parent.service.namespace);
-        let exporter = |backend: &Target| (backend.kind == TargetKind::Service).then(|| received.sender());
-        let is_missing = |backend: &Target| !self.is_imported(&backend.service, exporter(backend));
-        let effect = |object: &RoutingObject| {
-            let is_policy = object.meta.key.kind == ObjectKind::TrafficPolicy;
-            let is_replaced = if is_policy { routing.policy.is_some() } else { !routing.ports.is_empty() };
-            if is_refused {
-                ReceivedEffect::Refused
-            } else if is_replaced {
-                ReceivedEffect::Replaced
-            } else if import.is_sender_down {
-                ReceivedEffect::SenderDown
-            } else {
-                ReceivedEffect::NotAccepted
-            }
-        };
-        let mut effects: BTreeMap<_, _> =
-            received.objects.iter().map(|object| (object.meta.key.clone(), effect(object))).collect();
-        let mut problems =
-            Vec::from_iter(received.parse_problem().filter(|_| !is_refused && !import.is_sender_down));
-        let is_candidate = |object: &&RoutingObject| effects[&object.meta.key] == ReceivedEffect::NotAccepted;
-        let objects: Vec<&RoutingObject> = received.objects.iter().filter(is_candidate).collect();
-        let resolve = |object: &RoutingObject, backend: &Target, port| {
-            check_own_namespace(object, backend)?;
-            if is_missing(backend) {
-                let message = format!("this cluster does not import the backend {backend}");
-                return Err(RouteReason::BackendNotFound.unresolved(message));
-            }
-            self.resolve_import(backend, port, exporter(backend))
-        };
-        let compiled = compile(parent, self.ports().as_deref(), objects.iter().copied(), resolve);
-        let unread = problems.iter().filter_map(|problem| {
-            let (reason, effect) = (ReportReason::ReceivedUnreadable, ReportEffect::ImporterLacksObjects);
-            ObjectReport::new(&parent.to_string(), "spec", reason, effect, problem.clone()).finding()
-        });
-        let findings = unread
-            .chain(objects.iter().flat_map(|object| findings::of_object(object, &compiled.statuses)))
-            .collect();
-        for status in &compiled.statuses {
-            let failed = status.conditions.iter().filter(|condition| condition.is_problem());
-            problems.extend(failed.map(|condition| format!("{}: {}", status.object, condition.message)));
-            if status.conditions[0].is_true {
-                effects.insert(status.object.clone(), ReceivedEffect::Applied);
-            }
-        }
-        routing.ports.extend(compiled.routing.ports);
-        routing.policy = routing.policy.take().or(compiled.routing.policy);
-        let missing_backend = |object: &RoutingObject| {
-            let backend = own_backends(object).find(|backend| is_missing(backend))?;
-            Some((object.meta.key.clone(), backend.clone()))
-        };
-        let is_applied = |object: &&RoutingObject| effects[&object.meta.key] == ReceivedEffect::Applied;
-        let missing_backends =
-            received.objects.iter().filter(is_applied).filter_map(missing_backend).collect();
-        Some(ReceivedOutcome {
-            sender: received.sender().clone(),
-            effects,
-            missing_backends,
-            problems,
-            findings,
+    /// Whether this cluster imports a backend of a federation-wide route. A Service must come from one of the route's senders.
+    pub(super) fn is_imported(&self, route: &RoutingObject, backend: &Target) -> bool {
+        self.inputs.imports.get(&backend.service).is_some_and(|import| {
+            backend.kind == TargetKind::Import
+                || self
+                    .copies
+                    .senders(&route.meta.key)
+                    .iter()
+                    .any(|sender| import.exporters.contains_key(*sender))
         })
     }
 
-    fn is_imported(&self, service: &ServiceKey, from: Option<&ClusterName>) -> bool {
-        let import = self.inputs.imports.get(service);
-        import.is_some_and(|import| from.is_none_or(|cluster| import.clusters.contains(cluster)))
+    /// Resolves a backend of a route that another cluster sent.
+    pub(super) fn resolve_received(
+        &self,
+        route: &RoutingObject,
+        backend: &Target,
+        port: u16,
+    ) -> Result<Backend, RouteCondition> {
+        check_own_namespace(route, backend)?;
+        if !self.is_imported(route, backend) {
+            let message = format!("this cluster does not import the backend {backend}");
+            return Err(RouteReason::BackendNotFound.unresolved(message));
+        }
+        if backend.kind == TargetKind::Import {
+            return self.resolve_import(backend, port, None);
+        }
+        let senders = exporting_senders(self.inputs, &self.copies, &route.meta.key, &backend.service);
+        match senders.iter().min_by_key(|(_, facts)| facts.availability != Availability::Serving) {
+            Some((sender, _)) => self.resolve_import(backend, port, Some(sender)),
+            // Every sender that has the Service lacks the parent's required policy. The parent has no endpoint there.
+            None => {
+                let is_left_out = |sender: &&ClusterName| {
+                    self.copies.import.is_some_and(|i| !i.exporters.contains_key(*sender))
+                };
+                let cluster = self.copies.senders(&route.meta.key).into_iter().find(is_left_out).cloned();
+                let port = self.ports()?.first().map_or(port, |port| port.port);
+                Ok(Backend::Import { service: self.parent.service.clone(), port, cluster })
+            }
+        }
     }
 
     /// Resolves a backend of one of the cluster's own routes.
-    fn resolve(&self, route: &RoutingObject, backend: &Target, port: u16) -> Result<Backend, RouteCondition> {
-        let ParentCompiler { inputs, parent } = *self;
+    pub(super) fn resolve(
+        &self,
+        route: &RoutingObject,
+        backend: &Target,
+        port: u16,
+    ) -> Result<Backend, RouteCondition> {
+        let ParentCompiler { inputs, parent, ref copies } = *self;
         let key = &route.meta.key;
-        if let Some(export) = inputs.exports.get(&parent.service).filter(|_| travels_with(route, parent)) {
+        let is_shared = copies.role(key) != CopyRole::Local;
+        if is_shared {
             check_own_namespace(route, backend)?;
-            // Callers in this cluster reach the backend in the same way as those in others.
-            if backend.kind == TargetKind::Service
-                && self.is_imported(&backend.service, Some(&export.cluster))
-            {
-                return self.resolve_import(backend, port, Some(&export.cluster));
-            }
+        }
+        // Callers in this cluster reach a Service in the same way as those in others. So do they under a version that a rollout has
+        // brought here first, if this cluster lacks the Service.
+        let is_early = travels_with(route, parent) && inputs.objects.service(&backend.service).is_none();
+        if (is_shared || is_early) && backend.kind == TargetKind::Service && self.is_imported(route, backend)
+        {
+            return self.resolve_received(route, backend, port);
         }
         let needs_grant =
             key.namespace == parent.service.namespace && backend.service.namespace != key.namespace;
@@ -384,9 +337,9 @@ impl<'a> ParentCompiler<'a> {
             Backend::Local { .. } => true,
             Backend::Invalid(_) => false,
             Backend::Import { service, cluster, .. } => {
-                self.inputs.imports.get(service).is_some_and(|import| {
-                    let direct = &import.direct_clusters;
-                    cluster.as_ref().map_or(import.clusters == *direct, |cluster| direct.contains(cluster))
+                self.inputs.imports.get(service).is_some_and(|import| match cluster {
+                    Some(cluster) => import.exporters.get(cluster).is_some_and(|facts| facts.is_direct),
+                    None => import.exporters.values().all(|facts| facts.is_direct),
                 })
             }
         };
@@ -411,17 +364,13 @@ impl<'a> ParentCompiler<'a> {
 
     /// Adds [`federated::FEDERATED_CONDITION`] to the valid objects that ask to travel.
     fn add_federated_conditions(&self, statuses: &mut [ParentStatus]) {
-        let ParentCompiler { inputs, parent } = *self;
+        let ParentCompiler { inputs, parent, .. } = *self;
         let mut of_export = None;
         for status in statuses {
             let object = inputs.objects.get(&status.object);
             let Some(object) = object.filter(|o| o.is_federated() && o.content.is_ok()) else { continue };
             if travels_with(object, parent) {
-                let condition =
-                    &*of_export.get_or_insert_with(|| federated::export_condition(inputs, parent));
-                let of_backends =
-                    federated::backend_condition(inputs, parent, object).filter(|_| condition.is_true);
-                status.conditions.push(of_backends.unwrap_or_else(|| condition.clone()));
+                status.conditions.push(self.copies.condition(object, &mut of_export));
             } else if !object.parents.iter().any(|other| travels_with(object, &other.target)) {
                 status.conditions.push(federated::wrong_parent_condition());
             }

@@ -5,8 +5,9 @@ use super::coverage::{ENFORCED_CONDITION, IMPORTERS_CONDITION, importers_conditi
 use super::federated::FEDERATED_CONDITION;
 use super::findings::outdated;
 use super::gateway_policy::target_gateway;
-use super::parent::{ParentRoutes, ReceivedOutcome};
+use super::parent::ParentRoutes;
 use super::reason::RouteReason;
+use super::received::ReceivedOutcome;
 use super::{ReceivedEffect, RouteTables};
 use crate::index::StoredStatus;
 use crate::ingress_state::IngressState;
@@ -296,7 +297,8 @@ impl RouteStatuses {
                         let in_gateways =
                             self.tables.gateway_routing(&parent.service).is_some_and(has_routes)
                                 == self.tables.routing_for(parent, None).is_some_and(has_routes);
-                        let is_direct = !in_gateways || !import.direct_clusters.is_empty();
+                        let is_direct =
+                            !in_gateways || import.exporters.values().any(|facts| facts.is_direct);
                         gaps.extend(is_direct.then_some(RouteGap::CallersWithoutProxy));
                     }
                     ReceivedEffect::Refused | ReceivedEffect::Replaced => gaps.extend([RouteGap::Overridden]),

@@ -172,6 +172,7 @@ impl Cluster {
     /// Lets `west` send objects with an existing import.
     fn receive(&mut self, key: &str, specs: &[Value]) {
         let object = |(at, spec): (usize, &Value)| FederatedObject {
+            parent_subsets: Default::default(),
             kind: if spec.get("targetRef").is_some() { "TrafficPolicy" } else { "HTTPRoute" }.to_owned(),
             name: format!("sent-{at}"),
             generation: 1,
@@ -180,8 +181,12 @@ impl Cluster {
             summary: String::new(),
         };
         let objects = specs.iter().enumerate().map(object).collect();
-        let routing =
-            FederatedRouting { cluster: name("west"), objects, unready: [(name("west"), 3)].into() };
+        let routing = FederatedRouting {
+            cluster: name("west"),
+            objects,
+            senders: Vec::new(),
+            unready: [(name("west"), 3)].into(),
+        };
         let import = Import::clone(self.state.held.import(&name(key)).unwrap());
         self.view(ViewItem::Import(Arc::new(Import { routing: Some(Arc::new(routing)), ..import })));
     }

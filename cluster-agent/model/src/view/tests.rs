@@ -14,6 +14,8 @@ fn export(name: &str, importer: &str) -> ViewItem {
         importers,
         strict: true,
         routing_owner: None,
+        is_routing_in_force: false,
+        required_policy: None,
     };
     ViewItem::Export(Arc::new(status))
 }
@@ -81,6 +83,8 @@ fn west(sequence: u64) -> ViewItem {
         roots,
     };
     ViewItem::Peer(Arc::new(Peer {
+        identities: sealane_core::state::NamespaceGrant::all(),
+        drain: None,
         id: sealane_core::identity::ClusterId(2),
         network: sealane_core::name::NetworkName::of_cluster(&name),
         name,

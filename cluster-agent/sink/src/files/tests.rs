@@ -188,8 +188,16 @@ fn conflicts_name_their_reasons_and_an_unconfirmed_export_waits() {
     let conflict = |field, message: &str| Conflict { field, message: message.to_owned() };
     let conflicts = vec![conflict(ConflictField::Port, "Ports."), conflict(ConflictField::Type, "Type.")];
     let (service, importers) = (name("shop/cart"), [].into());
-    let status =
-        ExportStatus { service, ready: Ok(()), conflicts, importers, strict: true, routing_owner: None };
+    let status = ExportStatus {
+        service,
+        ready: Ok(()),
+        conflicts,
+        importers,
+        strict: true,
+        routing_owner: None,
+        is_routing_in_force: false,
+        required_policy: None,
+    };
     world.held = held(2, vec![ViewItem::Export(Arc::new(status))]);
     let path = "serviceexports/shop.cart.yaml";
     let text = make(&mut world, &BTreeMap::new(), &ConditionHistory::default(), NOW)[path].clone();

@@ -317,7 +317,7 @@ impl ServicePlanner<'_> {
         backends.retain(|backend| serves(&outbound.import, &readiness.families, backend.address));
         let far = match readiness.families.first() {
             Some(first) if !headless => {
-                remote_networks::clusters(&outbound.import, &self.feedback.gateway_ports, *first)
+                remote_networks::clusters(&outbound.marked_import(), &self.feedback.gateway_ports, *first)
             }
             _ => Vec::new(),
         };

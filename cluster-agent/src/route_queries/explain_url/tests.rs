@@ -9,6 +9,7 @@ use serde_json::json;
 fn explained(tls: bool, host: &str, port: u16, path: &str) -> ClusterGateways {
     let config = SharedProxyConfig::default();
     let model = TrafficModel {
+        drains: &Default::default(),
         cluster: &"east".parse().unwrap(),
         config: &config,
         index: &ClusterIndex::default(),

@@ -123,7 +123,7 @@ pub(super) fn check(
         });
         OwnObject {
             generation: object.meta.generation,
-            digest: sha256(object.spec.as_bytes()),
+            digest: sha256(object.canonical_spec().as_bytes()),
             has_content: wanted.is_none_or(|wanted| has_same_content(object, &wanted)),
             obstacle: obstacle(object, &current.statuses)
                 .or_else(|| shadowed(&findings, None))

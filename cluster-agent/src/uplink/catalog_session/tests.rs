@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 fn upload(shards: &[(&str, sealane_agent_model::catalog::ExportShard)]) -> CatalogUpload {
     CatalogUpload {
-        with_routes: true,
+        command_version: sealane_core::command::COMMAND_VERSION,
         own: Arc::new(own()),
         catalog: catalog(shards),
         lanes: Arc::default(),
@@ -389,6 +389,7 @@ fn acknowledged_catalog_is_reported_once_and_noop_change_immediately() {
 fn servers_without_routes_get_the_export_without_them() {
     let mut routed = shard(&["a-0"]);
     routed.export.spec.as_mut().unwrap().routing.push(sealane_core::model::routing::FederatedObject {
+        parent_subsets: Default::default(),
         kind: "HTTPRoute".to_owned(),
         name: "canary".to_owned(),
         generation: 1,
@@ -397,8 +398,10 @@ fn servers_without_routes_get_the_export_without_them() {
         summary: String::new(),
     });
     for with_routes in [false, true] {
-        let [plain, routed] = [shard(&["a-0"]), routed.clone()]
-            .map(|shard| CatalogUpload { with_routes, ..upload(&[("shop/a", shard)]) });
+        let [plain, routed] = [shard(&["a-0"]), routed.clone()].map(|shard| CatalogUpload {
+            command_version: if with_routes { 6 } else { 5 },
+            ..upload(&[("shop/a", shard)])
+        });
         let all = || wire::Want {
             shards: vec![ServiceKey::parse("shop/a").unwrap().to_wire()],
             ..Default::default()

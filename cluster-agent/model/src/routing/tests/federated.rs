@@ -2,8 +2,7 @@ use super::*;
 use crate::index::NamespacePart;
 use crate::proxy_config::testing::exported;
 use sealane_core::model::routing::MAX_FEDERATED_BYTES;
-use sealane_core::state::LaneVerdict;
-use sealane_core::view::{ExportStatus, Peer, Standing};
+use sealane_core::view::ExportStatus;
 
 const CART: &str = "ServiceImport shop/cart";
 const V1_IN_WEST: &str = "Service shop/v1:80 in west";
@@ -52,7 +51,7 @@ fn a_member_steers_only_the_import_that_it_owns() {
 
     cluster.import("shop/cart", &["north"]);
     cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/v1"])]);
-    assert_eq!(cluster.routing(CART, "web"), None, "the sender does not export the service");
+    assert!(!cluster.backends(CART, "web").contains("shop/v1"), "the sender may not serve the import");
 }
 
 #[test]
@@ -67,31 +66,17 @@ fn local_objects_replace_received_ones_of_their_kind() {
 }
 
 #[test]
-fn received_objects_lapse_and_return() {
+fn a_namespace_can_refuse_received_objects() {
     let label = |cluster: &mut Cluster, lapses: bool| {
         let labels = lapses.then(|| ("sealane.dev/federated-routes".to_owned(), "disabled".to_owned()));
         let namespace = NamespacePart { labels: labels.into_iter().collect(), ..NamespacePart::default() };
         cluster.put(IndexedObject::Namespace(name("shop"), namespace));
     };
-    let withdraw = |cluster: &mut Cluster, lapses: bool| {
-        let ViewItem::Peer(west) = peer("west") else { unreachable!() };
-        let standing = if lapses { Standing::Withdrawn } else { Standing::Suspect };
-        cluster.view(ViewItem::Peer(Arc::new(Peer { standing, ..Peer::clone(&west) })));
-    };
-    let probe = |cluster: &mut Cluster, lapses: bool| {
-        cluster
-            .state
-            .verdicts
-            .insert(name("west"), (if lapses { LaneVerdict::Down } else { LaneVerdict::Up }, None));
-        cluster.build();
-    };
-    for cause in [label, withdraw, probe] {
-        let mut cluster = importer();
-        cause(&mut cluster, true);
-        assert_eq!(cluster.routing(CART, "web"), None);
-        cause(&mut cluster, false);
-        assert_eq!(cluster.backends(CART, "web"), V1_IN_WEST);
-    }
+    let mut cluster = importer();
+    label(&mut cluster, true);
+    assert_eq!(cluster.routing(CART, "web"), None);
+    label(&mut cluster, false);
+    assert_eq!(cluster.backends(CART, "web"), V1_IN_WEST);
 }
 
 #[test]
@@ -123,11 +108,6 @@ fn a_deleted_backend_or_mirror_leaves_the_other_received_rules() {
         assert_eq!(cluster.backends(CART, "web"), all);
         assert_eq!(status(&cluster), (ReceivedEffect::Applied, None));
     }
-
-    cluster.state.verdicts.insert(name("west"), (LaneVerdict::Down, None));
-    cluster.remove_import("shop/v2");
-    assert_eq!(cluster.routing(CART, "web"), None, "routes are suspended while their cluster is down");
-    assert_eq!(status(&cluster), (ReceivedEffect::SenderDown, None));
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub fn direct_backends(
     outbound: &OutboundService,
     own: &ClusterName,
 ) -> Vec<SliceBackend> {
-    let import = &outbound.import;
+    let import = outbound.marked_import();
     let shard = sources.common.catalog.shards.get(&import.service);
     let node =
         |id: &EndpointId| shard.and_then(|shard| shard.backends.get(id)?.node.as_deref().map(str::to_owned));

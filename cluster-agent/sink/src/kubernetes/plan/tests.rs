@@ -824,6 +824,8 @@ fn export_conditions_are_updated_and_changes_record_events() {
         importers: [name("west")].into(),
         strict: true,
         routing_owner: None,
+        is_routing_in_force: false,
+        required_policy: None,
     };
     disputed
         .exports

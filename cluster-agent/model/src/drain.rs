@@ -1,0 +1,137 @@
+//! Applies the drains of clusters to an import, for the callers in this cluster. `sealane_route::drain` decides.
+
+use sealane_core::compute::reachability::{ImportDataplane, ReachContext, access};
+use sealane_core::model::service::{Port, Protocol, ServiceType, Tier, TrafficPolicy, allows_tcp_failover};
+use sealane_core::name::ClusterName;
+use sealane_core::view::{Candidate, CandidateRoute, Import};
+use sealane_route::drain::{DrainObstacle, DrainPlace, DrainedCluster, PortDrain};
+use sealane_route::table::Routing;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The drains of this cluster and its partners.
+pub type Drains = BTreeMap<ClusterName, DrainedCluster>;
+
+/// What the drains do to one import.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ImportDrain {
+    /// The TCP ports whose calls move, by number.
+    pub ports: BTreeMap<u16, PortDrain>,
+    /// The drained clusters that keep the calls of a port, each with the reason.
+    pub obstacles: BTreeMap<(ClusterName, u16), DrainObstacle>,
+    /// The clusters that lose all calls of all ports. Only these drains can be expressed without a proxy that knows drains.
+    pub complete: BTreeSet<ClusterName>,
+}
+
+/// The facts besides the import that its drain depends on.
+#[derive(Clone, Copy)]
+pub struct DrainInputs<'a> {
+    /// This cluster.
+    pub own: &'a ClusterName,
+    /// The real drains, or simulated ones.
+    pub drains: &'a Drains,
+    /// Whether a cluster has gateways.
+    pub has_gateways: &'a dyn Fn(&ClusterName) -> bool,
+}
+
+impl ImportDrain {
+    /// Plans the drains of an import, with its routes and policy; `None` if none of its exporters is drained.
+    #[must_use]
+    pub fn plan(
+        inputs: DrainInputs<'_>,
+        import: &Import,
+        traffic: TrafficPolicy,
+        routing: Option<&Routing>,
+    ) -> Option<Self> {
+        inputs.drains.keys().find(|cluster| import.clusters.contains(*cluster))?;
+        let policy = routing.and_then(|routing| routing.policy.as_ref()).map(|policy| &policy.spec);
+        let context = ReachContext::of(import, ImportDataplane::KubeProxy, inputs.has_gateways);
+        let mut drain = ImportDrain::default();
+        for port in &import.ports {
+            let places = places(inputs, import, port, &context);
+            let restriction = DrainObstacle::restriction(
+                policy,
+                is_http(port, routing),
+                allows_tcp_failover(&import.annotations),
+            );
+            let (plan, obstacles) = match import.service_type {
+                ServiceType::ClusterSetIp => PortDrain::plan(&places, policy, traffic, restriction),
+                ServiceType::Headless => {
+                    let drained = places.iter().filter(|place| place.drain.is_some());
+                    (
+                        PortDrain::default(),
+                        drained.map(|place| (place.cluster.clone(), DrainObstacle::Headless)).collect(),
+                    )
+                }
+            };
+            drain.obstacles.extend(obstacles.into_iter().map(|(cluster, why)| ((cluster, port.port), why)));
+            let emptied = plan.clusters.iter().filter(|(_, drained)| drained.keep_percent == 0);
+            drain.complete.extend(emptied.map(|(cluster, _)| cluster.clone()));
+            if port.protocol == Protocol::Tcp && !plan.clusters.is_empty() {
+                drain.ports.insert(port.port, plan);
+            }
+        }
+        drain.complete.retain(|cluster| drain.obstacles.keys().all(|(kept, _)| kept != cluster));
+        Some(drain)
+    }
+
+    /// The import for kube-proxy and for proxies that do not know drains. A cluster that loses all calls is marked as draining,
+    /// and another cluster that must not get them as avoided.
+    #[must_use]
+    pub fn mark(&self, import: &Import) -> Import {
+        let mut marked = import.clone();
+        for candidate in marked.candidates.iter_mut().filter(|_| !self.complete.is_empty()) {
+            candidate.draining |= self.complete.contains(&candidate.cluster);
+            if candidate.tier == Tier::Remote
+                && self.ports.values().any(|port| port.excluded.contains(&candidate.cluster))
+            {
+                candidate.tier = Tier::Avoided;
+            }
+        }
+        marked.candidates.sort();
+        marked
+    }
+}
+
+/// Whether calls to a port are requests. A route's kind takes precedence over the port's declaration.
+fn is_http(port: &Port, routing: Option<&Routing>) -> bool {
+    let has_routes = routing.is_some_and(|routing| routing.ports.contains_key(&port.port));
+    port.protocol == Protocol::Tcp
+        && (routing.is_some_and(|routing| routing.declares_http(port.port))
+            || (port.is_http() && !has_routes))
+}
+
+/// The region of a candidate.
+pub(crate) fn region_of(candidate: &Candidate) -> Option<&str> {
+    let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) =
+        &candidate.path;
+    Some(locality.region.as_ref()?.as_str())
+}
+
+/// The clusters that have a candidate for a port.
+fn places<'a>(
+    inputs: DrainInputs<'_>,
+    import: &'a Import,
+    port: &Port,
+    context: &ReachContext,
+) -> Vec<DrainPlace<'a>> {
+    let has_port = |candidate: &&Candidate| match &candidate.path {
+        CandidateRoute::Direct { ports, .. } => ports.contains_key(&port.name),
+        CandidateRoute::Gateway { weights, .. } => weights.contains_key(&port.name),
+    };
+    let mut places = BTreeMap::new();
+    for candidate in import.candidates.iter().filter(has_port) {
+        let cluster = &candidate.cluster;
+        let place = places.entry(cluster).or_insert_with(|| DrainPlace {
+            cluster,
+            region: region_of(candidate),
+            is_local: cluster == inputs.own,
+            is_serving: false,
+            drain: inputs.drains.get(cluster).copied(),
+        });
+        let access = access(import, candidate, context);
+        place.is_serving |= !candidate.draining
+            && candidate.tier != Tier::Avoided
+            && (access.with_sidecar.is_ok() || access.without_sidecar.is_ok());
+    }
+    places.into_values().collect()
+}
