@@ -314,6 +314,7 @@ fn peer_item(cluster: &TestCluster) -> wire::ProxyItem {
     let peer = cluster.peer(true);
     wire::ProxyItem {
         kind: Some(wire::proxy_item::Kind::Peer(wire::TrustedPeer {
+            identities: None,
             name: peer.name.to_string(),
             trust_domain: peer.trust_domain.to_string(),
             bundle: peer.bundle.map(|b| b.to_wire()),

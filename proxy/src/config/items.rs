@@ -25,6 +25,7 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
 use sealane_proto::{InvalidMessage, required_features};
 use sealane_route::access::AccessTable;
+use sealane_route::drain::PortDrain;
 use sealane_route::egress::EgressTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -73,6 +74,8 @@ pub(crate) struct OutboundItem {
     pub(crate) routing: Option<Arc<local::RoutingItem>>,
     /// Set for a ForeignService.
     pub(crate) foreign: Option<ForeignUpstream>,
+    /// The drains that move calls, by Service port.
+    pub(crate) drains: Box<[(u16, PortDrain)]>,
 }
 
 /// The configuration of a service that this proxy serves.
@@ -331,7 +334,17 @@ pub(super) fn outbound(message: wire::Outbound) -> Result<OutboundItem, InvalidM
     let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let (by_request, routing) = (message.by_request, message.routing.map(local::routing).transpose()?);
     let foreign = field::optional(message.foreign, "foreign")?;
-    Ok(OutboundItem { import, addresses, traffic, gateway_ports: targets, by_request, routing, foreign })
+    let drains = sealane_proto_policy::drain::decode(message.drains)?.into_iter().collect();
+    Ok(OutboundItem {
+        import,
+        addresses,
+        traffic,
+        gateway_ports: targets,
+        by_request,
+        routing,
+        foreign,
+        drains,
+    })
 }
 
 fn gateway_ports(

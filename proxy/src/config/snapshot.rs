@@ -6,6 +6,7 @@
 pub(crate) mod address_index;
 pub(crate) mod cluster_groups;
 pub(crate) mod destination;
+pub(crate) mod drain;
 pub(crate) mod imports;
 pub(crate) mod ingress;
 pub(crate) mod local;
@@ -34,6 +35,7 @@ use crate::tls::server::{CallerVerifier, MultiplexMode};
 use address_index::AddressIndex;
 use arc_swap::ArcSwap;
 use cluster_groups::ClusterGroups;
+use drain::DrainViews;
 use imbl::OrdMap;
 use imports::ImportTable;
 use local::{LocalDestination, MeshConfig};
@@ -46,6 +48,7 @@ use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
+use sealane_route::drain::percentile;
 use sealane_route::egress::EgressTable;
 use sealane_trust::tls::TlsClientConfig;
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,6 +168,8 @@ pub(crate) struct OutboundPort {
     pub(crate) routing: Option<Arc<PortRouting>>,
     /// The groups of clusters, if the TrafficPolicy orders them.
     pub(crate) cluster_groups: Option<Box<ClusterGroups>>,
+    /// Set while drains move calls of the port.
+    pub(crate) drain: Option<Box<DrainViews>>,
     /// The views of the port that routes have asked for, each with the candidates of one cluster.
     by_cluster: Mutex<BTreeMap<ClusterName, Arc<OutboundPort>>>,
 }
@@ -185,22 +190,31 @@ impl OutboundPort {
             is_view: false,
             routing: None,
             cluster_groups: None,
+            drain: None,
             by_cluster,
         }
     }
 
     fn view(&self, choices: Vec<Arc<UpstreamChoice>>) -> Arc<Self> {
+        self.prune_health();
+        Arc::new(self.new_view(choices))
+    }
+
+    /// Only the whole port's balancer knows which pods are gone.
+    fn prune_health(&self) {
         if !self.health.is_empty() {
-            // Only the whole port's balancer knows which pods are gone.
             self.balancer();
         }
-        Arc::new(OutboundPort {
+    }
+
+    fn new_view(&self, choices: Vec<Arc<UpstreamChoice>>) -> Self {
+        OutboundPort {
             health: Arc::clone(&self.health),
             request_protocol: self.request_protocol,
             backend_tls: self.backend_tls.clone(),
             is_view: true,
             ..OutboundPort::new(self.protocol, choices)
-        })
+        }
     }
 
     /// The affinity hash of the pod that the client keeps, if the port remembers one.
@@ -218,12 +232,13 @@ impl OutboundPort {
             .unwrap_or(true)
     }
 
-    /// The view of the port that has only one cluster's candidates.
+    /// The view of the port that has only one cluster's candidates. The agent has applied the drains to the route that names it.
     pub(crate) fn of_cluster(&self, cluster: &ClusterName) -> Arc<Self> {
         // Ignore poisoning: no update under this lock can be left half done.
         let mut views = self.by_cluster.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(views.entry(cluster.clone()).or_insert_with(|| {
-            let choices = self.choices.iter().filter(|choice| choice.cluster == *cluster);
+            let all = self.drain.as_ref().map_or(&self.choices, |drain| &drain.undrained.choices);
+            let choices = all.iter().filter(|choice| choice.cluster == *cluster);
             self.view(choices.cloned().collect())
         }))
     }
@@ -237,13 +252,19 @@ impl OutboundPort {
         self.view(ranked.collect())
     }
 
-    /// The view of the port for one connection or request. `draw` returns a uniformly random number and the time.
-    pub(crate) fn for_call(self: Arc<Self>, draw: impl FnOnce() -> (u32, u64)) -> Arc<Self> {
-        let view = self.cluster_groups.as_ref().and_then(|groups| {
-            let (draw, now) = draw();
-            groups.pick(&self, draw, now).cloned()
+    /// The view of the port for one connection or request. `draw` returns a uniformly random number for each purpose.
+    pub(crate) fn for_call(self: Arc<Self>, draw: impl Fn(DrawPurpose) -> u32) -> Arc<Self> {
+        let kept = self
+            .drain
+            .as_ref()
+            .and_then(|drain| drain.pick(percentile(draw(DrawPurpose::DrainShare))).cloned());
+        let port = kept.inspect(|_| self.prune_health()).unwrap_or(self);
+        let view = port.cluster_groups.as_ref().and_then(|groups| {
+            groups
+                .pick(&port, draw(DrawPurpose::ClusterGroup), sealane_runtime::monotonic_clock::now_ms())
+                .cloned()
         });
-        view.unwrap_or(self)
+        view.unwrap_or(port)
     }
 
     /// The request load balancer over the candidates.
@@ -256,6 +277,15 @@ impl OutboundPort {
             Box::new(balancer)
         })
     }
+}
+
+/// What a call draws a random number for. With affinity, each purpose has a fixed number, on which all versions must agree.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DrawPurpose {
+    Backend = 0,
+    ClusterGroup = 1,
+    DrainShare = 2,
+    DrainClose = 3,
 }
 
 /// One possible upstream for connections to an [`OutboundPort`].

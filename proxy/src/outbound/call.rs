@@ -3,7 +3,7 @@
 use super::egress::service_endpoint;
 use super::migration;
 use super::test_observer::TestCallObserver;
-use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice};
+use crate::config::snapshot::{DialConfig, DrawPurpose, MtlsDial, OutboundPort, UpstreamChoice};
 use crate::connections::{ConnectionGuard, RevocationReason};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
@@ -82,8 +82,8 @@ pub(crate) fn client_hash(client: IpAddr, delegated: Option<&DelegatedCaller>) -
 
 /// A uniformly random number, which is always the same for a client with affinity. Draws with different `purpose` are
 /// independent.
-pub(super) fn client_draw(affinity_hash: Option<u64>, purpose: u64) -> u32 {
-    affinity_hash.map_or_else(rand::random, |hash| (mix(hash.wrapping_add(purpose)) >> 32) as u32)
+pub(super) fn client_draw(affinity_hash: Option<u64>, purpose: DrawPurpose) -> u32 {
+    affinity_hash.map_or_else(rand::random, |hash| (mix(hash.wrapping_add(purpose as u64)) >> 32) as u32)
 }
 
 /// The pool key of a caller: only streams with the same key share a session.

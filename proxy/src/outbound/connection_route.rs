@@ -1,12 +1,11 @@
 //! Routes an opaque connection, by its port's TCPRoute or TLSRoutes and its TrafficPolicy.
 
 use super::call::{CallAffinity, OutboundCall, client_draw, client_hash};
-use crate::config::snapshot::ConfigSnapshot;
-use crate::config::snapshot::OutboundPort;
 use crate::config::snapshot::destination::{
     BackendError, OutboundDestination, ResolvedDestination, RouteBackendError,
 };
 use crate::config::snapshot::routing::PortRouting;
+use crate::config::snapshot::{ConfigSnapshot, DrawPurpose, OutboundPort};
 use crate::io::relay::ReplayBuffer;
 use crate::outbound::call::DelegatedCaller;
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -14,7 +13,6 @@ use crate::tls::read_hello::{self, HelloReadError};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
 use sealane_route::table::Backend;
-use sealane_runtime::monotonic_clock::now_ms;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -35,7 +33,7 @@ impl ConnectionRoute {
     ) -> Self {
         let has_affinity = destination.affinity == SessionAffinity::ClientIp;
         let affinity_hash = policy_hash.or_else(|| has_affinity.then(client_hash));
-        let port = destination.port.for_call(|| (client_draw(affinity_hash, 1), now_ms()));
+        let port = destination.port.for_call(|purpose| client_draw(affinity_hash, purpose));
         ConnectionRoute { port, affinity_hash }
     }
 
@@ -121,7 +119,7 @@ pub(crate) fn route(
             let rule = matcher.find_for_connection(server_name).ok_or_else(|| {
                 ConnectionRouteError::NoTlsRoute { server_name: server_name.unwrap_or_default().to_owned() }
             })?;
-            snapshot.pick_backend(&**routing, rule, client_draw(policy_hash, 0))?.1
+            snapshot.pick_backend(&**routing, rule, client_draw(policy_hash, DrawPurpose::Backend))?.1
         }
         None => destination,
     };

@@ -401,6 +401,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
     };
     let gateway_ports = BTreeMap::new();
     ConfigItem::Outbound(OutboundItem {
+        drains: Default::default(),
         import,
         addresses: Vec::new(),
         traffic: TrafficPolicy::Local,

@@ -87,6 +87,9 @@ impl UpstreamBuilder {
             let import = ImportPort { service: item.import.service.clone(), port: port.port };
             outbound.health = self.port_health(OutboundDestination::Import(import));
             routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
+            if let Some((_, drain)) = item.drains.iter().find(|(number, _)| *number == port.port) {
+                outbound.apply_drain(drain, |choices| self.cluster_groups(item, choices));
+            }
             ports.insert(port.port, Arc::new(outbound));
         }
         OutboundConfig {

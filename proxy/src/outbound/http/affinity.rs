@@ -61,6 +61,11 @@ impl RequestAffinity {
         self.session.as_ref()?.pod
     }
 
+    /// Lets the session begin anew, so that the response binds it to another pod.
+    pub(super) fn leave_pod(&mut self) {
+        self.session.iter_mut().for_each(|session| session.pod = None);
+    }
+
     /// The header that binds the session to a pod.
     pub(super) fn set_cookie(&self, pod: u64) -> Option<HeaderEdit> {
         let SessionCookie { name, max_age_seconds, secure } = &self.session.as_ref()?.cookie;

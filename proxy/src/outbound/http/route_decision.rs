@@ -6,9 +6,9 @@ use super::mirror::start_mirror;
 use super::policy::RequestPolicy;
 use super::selector::{RequestBackend, ServiceSelector};
 use crate::config::app_protocol::RequestProtocol;
-use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::destination::ResolvedDestination;
 use crate::config::snapshot::routing::PortRouting;
+use crate::config::snapshot::{ConfigSnapshot, DrawPurpose};
 use crate::outbound::call::client_draw;
 use http::StatusCode;
 use sealane_core::name::ServiceKey;
@@ -166,7 +166,7 @@ impl RouteDecision {
             self.affinity.hash = self.pinning_hash;
         }
         let hash = self.affinity.hash.or(self.pinning_hash);
-        match scope.snapshot.pick_backend(scope.routing(), rule, client_draw(hash, 0)) {
+        match scope.snapshot.pick_backend(scope.routing(), rule, client_draw(hash, DrawPurpose::Backend)) {
             Ok((at, backend)) => {
                 let needs_reference = rule.retry.is_some() || self.pinning_hash.is_some();
                 let reference = needs_reference.then(|| Box::new(rule.backends[at].backend.clone()));

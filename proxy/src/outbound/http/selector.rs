@@ -9,7 +9,7 @@ use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
 use crate::config::snapshot::request_balancer::RequestTarget;
 use crate::config::snapshot::routing::PortRouting;
-use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
+use crate::config::snapshot::{DrawPurpose, OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::outbound::call::{client_draw, client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::outbound::egress::service_endpoint;
@@ -27,6 +27,7 @@ use sealane_http::{
     AttemptFailure, ConnectFuture, ConnectionPool, EndpointPin, EndpointSelector, HeaderEdit, ProxyError,
     ProxyErrorKind, RequestEvent, RetryCause, UpstreamProtocol,
 };
+use sealane_route::drain::percentile;
 use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::net::{IpAddr, SocketAddr};
@@ -195,8 +196,40 @@ impl<'a> ServiceSelector<'a> {
     }
 
     fn pick_cluster_group(&mut self) {
-        let draw = || (client_draw(self.affinity.hash, 1), now_ms());
-        self.port = self.port.take().map(|port| port.for_call(draw));
+        let Some(mut port) = self.port.take() else { return };
+        if let Some(drain) = &port.drain
+            && self.stays_despite_drain(&port)
+        {
+            port = Arc::clone(&drain.undrained);
+        }
+        self.port = Some(port.for_call(|purpose| client_draw(self.affinity.hash, purpose)));
+    }
+
+    /// Picks the view of a port without routes and without a TrafficPolicy. Only a drain gives it any.
+    pub(super) fn follow_drain(&mut self) {
+        if self.port.as_ref().is_some_and(|port| port.drain.is_some()) {
+            self.pick_cluster_group();
+        }
+    }
+
+    /// Whether the request ignores the port's drains. A session stays at its pod until the drain closes it, which happens here.
+    fn stays_despite_drain(&mut self, port: &OutboundPort) -> bool {
+        // The agent has planned the drain by the backend's policy, and the dialled service may forbid more.
+        if !self.fails_over && port.fails_over_on_errors() {
+            return true;
+        }
+        let Some(drain) = self.affinity.session_pod().and_then(|pod| port.drain_of_pod(pod)) else {
+            return false;
+        };
+        let draw = |purpose| client_draw(self.affinity.hash, purpose);
+        let is_closed = drain.moves(percentile(draw(DrawPurpose::DrainShare)))
+            && drain
+                .closes_at(draw(DrawPurpose::DrainClose))
+                .is_some_and(|at| at <= sealane_trust::clock::now());
+        if is_closed {
+            self.affinity.leave_pod();
+        }
+        !is_closed
     }
 
     /// Counts the outcome of the current attempt for or against its pod.

@@ -171,8 +171,11 @@ impl<'a> TestTarget<'a> {
             && let Some(at) =
                 default_rule.into_iter().chain(0..rules.len()).find(|at| !rules[*at].backends.is_empty())
         {
-            let (_, backend) =
-                snapshot.pick_backend(&**routing, &rules[at], client_draw(preset.policy_hash, 0))?;
+            let (_, backend) = snapshot.pick_backend(
+                &**routing,
+                &rules[at],
+                client_draw(preset.policy_hash, crate::config::snapshot::DrawPurpose::Backend),
+            )?;
             preset.rule = Some((Arc::clone(matcher), at));
             preset.service = backend.service.cloned().unwrap_or(preset.service);
             (preset.port, preset.affinity) = (backend.port, backend.affinity);

@@ -23,6 +23,7 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
     ) -> Poll<FilterAction> {
         let OutboundDispatch { client, snapshot, selector, .. } = &mut *context.dispatch;
         let (Some(snapshot), Some(routing)) = (snapshot.take(), selector.routing()) else {
+            selector.follow_drain();
             return Poll::Ready(FilterAction::Continue);
         };
         let (mut decision, request) = (RouteDecision::new(context.plan, selector), context.request);
