@@ -73,7 +73,7 @@ pub(crate) struct OutboundItem {
     /// The routes and the TrafficPolicy.
     pub(crate) routing: Option<Arc<local::RoutingItem>>,
     /// Set for a ForeignService.
-    pub(crate) foreign: Option<ForeignUpstream>,
+    pub(crate) foreign: Option<Box<ForeignUpstream>>,
     /// The drains that move calls, by Service port.
     pub(crate) drains: Box<[(u16, PortDrain)]>,
 }
@@ -333,7 +333,7 @@ pub(super) fn outbound(message: wire::Outbound) -> Result<OutboundItem, InvalidM
     let traffic = TrafficPolicy::from_number(message.traffic, "traffic").unwrap_or_default();
     let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let (by_request, routing) = (message.by_request, message.routing.map(local::routing).transpose()?);
-    let foreign = field::optional(message.foreign, "foreign")?;
+    let foreign = field::optional(message.foreign, "foreign")?.map(Box::new);
     let drains = sealane_proto_policy::drain::decode(message.drains)?.into_iter().collect();
     Ok(OutboundItem {
         import,
