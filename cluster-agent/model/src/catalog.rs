@@ -117,6 +117,8 @@ pub struct ExportShard {
     pub without_sessions: bool,
     /// The patterns of the foreign SPIFFE IDs that may call the service. Only this cluster's proxies receive them.
     pub foreign_callers: Vec<String>,
+    /// Whether this cluster admits other callers than the other exporters on purpose.
+    pub is_access_difference_intended: bool,
     /// Set if a ForeignService of the type `External` has the export's name. Only this cluster's gateways receive it.
     pub exit: Option<Result<Arc<ExportedExit>, ExitRejection>>,
 }
@@ -284,10 +286,19 @@ fn build_shard(
     let error_text = errors.join("; ");
     let notes = [errors, notes].concat();
     let made = Export { spec, importers: export.importers.clone(), created: export.created };
-    let ServiceExport { generation, without_sessions, .. } = *export;
+    let ServiceExport { generation, without_sessions, is_access_difference_intended, .. } = *export;
     let foreign_callers = export.foreign_callers.clone();
     (
-        ExportShard { export: made, backends, notes, generation, without_sessions, foreign_callers, exit },
+        ExportShard {
+            export: made,
+            backends,
+            notes,
+            generation,
+            without_sessions,
+            foreign_callers,
+            is_access_difference_intended,
+            exit,
+        },
         error_text,
     )
 }

@@ -3,13 +3,17 @@
 use super::ExportDiagnostics;
 use crate::index::ServiceExport;
 use crate::label_syntax::{is_key, is_name_segment};
-use sealane_core::model::service::TRAFFIC_POLICY_ANNOTATION;
+use sealane_core::model::service::{TCP_FAILOVER_ANNOTATION, TRAFFIC_POLICY_ANNOTATION};
 use std::collections::BTreeMap;
 
 /// The servers' byte limit for the labels and annotations of one export, including Sealane's own annotations.
 const MAX_METADATA_BYTES: usize = 64 * 1024;
 /// The bytes reserved for Sealane's own annotations.
 const RESERVED_METADATA_BYTES: usize = 64;
+const _: () = assert!(
+    TRAFFIC_POLICY_ANNOTATION.len() + "spread".len() + TCP_FAILOVER_ANNOTATION.len() + "enabled".len()
+        <= RESERVED_METADATA_BYTES
+);
 
 /// Selects either the exported labels or the exported annotations of a ServiceExport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +61,9 @@ pub(super) fn filter_metadata(export: &ServiceExport, diagnostics: &mut ExportDi
         filter_exported(MetadataField::Annotations, &export.annotations, &mut bytes_left, diagnostics);
     annotations
         .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
+    annotations.extend(
+        export.allows_tcp_failover.then(|| (TCP_FAILOVER_ANNOTATION.to_owned(), "enabled".to_owned())),
+    );
     (labels, annotations)
 }
 

@@ -1,12 +1,15 @@
 //! ServiceExports of `multicluster.x-k8s.io`, v1beta1 and v1alpha1 (their schemas are the same).
 
 use super::foreign::MAX_LIST_ENTRIES;
-use super::{FieldError, millis, name_of, namespace_of};
+use super::{FieldError, is_object_name, millis, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::foreign::pattern_domain;
-use sealane_core::model::service::{TRAFFIC_POLICY_ANNOTATION, TrafficPolicy};
+use sealane_core::model::service::{
+    REQUIRE_POLICY_ANNOTATION, TCP_FAILOVER_ANNOTATION, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy,
+};
 use sealane_core::name::{ClusterName, ServiceKey, ServiceName};
+use sealane_core::text::is_likely_typo;
 use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +23,29 @@ const SESSIONS_ANNOTATION: &str = "sealane.dev/sessions";
 /// The annotation that names the callers from foreign meshes: patterns of SPIFFE IDs, separated by commas or white space.
 const FOREIGN_CALLERS_ANNOTATION: &str = "sealane.dev/foreign-callers";
 
+/// The annotation that says that this cluster admits other callers than the other exporters on purpose.
+const ACCESS_DIFFERS_ANNOTATION: &str = "sealane.dev/access-differs";
+
+/// All annotations of a ServiceExport.
+const SUPPORTED_ANNOTATIONS: [&str; 7] = [
+    IMPORTERS_ANNOTATION,
+    TRAFFIC_POLICY_ANNOTATION,
+    SESSIONS_ANNOTATION,
+    FOREIGN_CALLERS_ANNOTATION,
+    REQUIRE_POLICY_ANNOTATION,
+    TCP_FAILOVER_ANNOTATION,
+    ACCESS_DIFFERS_ANNOTATION,
+];
+
+/// The required policy of an export whose annotation has an invalid name. No AccessPolicy can have this name.
+const INVALID_POLICY_NAME: &str = "(invalid name)";
+
 /// The prefix of Sealane's annotations.
 const ANNOTATION_PREFIX: &str = "sealane.dev/";
 /// An unknown annotation with this prefix is taken as a misspelling of [`IMPORTERS_ANNOTATION`].
 const IMPORTERS_TYPO_PREFIX: &str = "sealane.dev/import";
+/// An unknown annotation with this prefix is taken as a misspelling of [`REQUIRE_POLICY_ANNOTATION`].
+const REQUIRE_POLICY_TYPO_PREFIX: &str = "sealane.dev/require";
 
 /// The clusters that may import a service; `None` allows every cluster.
 pub type AllowedImporters = Option<BTreeSet<ClusterName>>;
@@ -67,6 +89,12 @@ pub struct ServiceExport {
     pub without_sessions: bool,
     /// The patterns of the foreign SPIFFE IDs that may call the service.
     pub foreign_callers: Vec<String>,
+    /// The name of the AccessPolicy that every exporter must enforce.
+    pub required_policy: Option<String>,
+    /// Whether plain TCP connections may move to another priority although their cluster still serves.
+    pub allows_tcp_failover: bool,
+    /// Whether this cluster admits other callers than the other exporters on purpose.
+    pub is_access_difference_intended: bool,
     /// Messages for the author about invalid annotations.
     pub notes: Vec<String>,
     /// The ServiceExport's creation time; 0 if it has none.
@@ -89,24 +117,32 @@ impl ServiceExport {
         let mut notes = Vec::new();
         let mut importers = annotations.get(IMPORTERS_ANNOTATION).map(|text| clusters(text, &mut notes));
         let traffic = annotations.get(TRAFFIC_POLICY_ANNOTATION).and_then(|text| traffic(text, &mut notes));
+        let mut choice = |name, values, otherwise| choice(&annotations, name, values, otherwise, &mut notes);
         let without_sessions =
-            annotations.get(SESSIONS_ANNOTATION).is_some_and(|text| is_off(text, &mut notes));
+            choice(SESSIONS_ANNOTATION, &["on", "off"][..], "callers keep sessions") == Some("off");
+        let allows_tcp_failover =
+            choice(TCP_FAILOVER_ANNOTATION, &["enabled", "disabled"], "TCP failover is disabled")
+                == Some("enabled");
+        let is_access_difference_intended =
+            choice(ACCESS_DIFFERS_ANNOTATION, &["intended"], "differences are still reported").is_some();
+        let mut required_policy =
+            annotations.get(REQUIRE_POLICY_ANNOTATION).map(|text| policy_name(text, &mut notes));
         let foreign_callers =
             annotations.get(FOREIGN_CALLERS_ANNOTATION).map(|text| foreign_callers(text, &mut notes));
-        let supported = [
-            IMPORTERS_ANNOTATION,
-            TRAFFIC_POLICY_ANNOTATION,
-            SESSIONS_ANNOTATION,
-            FOREIGN_CALLERS_ANNOTATION,
-        ];
-        for name in annotations
-            .keys()
-            .filter(|name| name.starts_with(ANNOTATION_PREFIX) && !supported.contains(&name.as_str()))
-        {
+        let is_unknown =
+            |name: &str| name.starts_with(ANNOTATION_PREFIX) && !SUPPORTED_ANNOTATIONS.contains(&name);
+        for (name, text) in annotations.iter().filter(|(name, _)| is_unknown(name)) {
             let mut note = format!("metadata.annotations[{name}]: Sealane does not know this annotation");
             if importers.is_none() && name.starts_with(IMPORTERS_TYPO_PREFIX) {
                 importers = Some(BTreeSet::new());
                 note.push_str("; no cluster may import the service until sealane.dev/importers lists the allowed clusters");
+            }
+            if required_policy.is_none()
+                && (name.starts_with(REQUIRE_POLICY_TYPO_PREFIX)
+                    || is_likely_typo(name, REQUIRE_POLICY_ANNOTATION))
+            {
+                required_policy = Some(policy_name(text, &mut notes));
+                note.push_str("; it counts as sealane.dev/require-policy, so rename it");
             }
             notes.push(note);
         }
@@ -117,6 +153,9 @@ impl ServiceExport {
             traffic,
             without_sessions,
             foreign_callers: foreign_callers.unwrap_or_default(),
+            required_policy,
+            allows_tcp_failover,
+            is_access_difference_intended,
             notes,
             created: millis(meta.creation_timestamp),
             generation: meta.generation,
@@ -138,17 +177,38 @@ fn traffic(text: &str, notes: &mut Vec<String>) -> Option<TrafficPolicy> {
     traffic
 }
 
-/// Whether the annotation's value disables multiplexed proxy sessions. A value other than `on` or `off` adds a note for the
-/// author and leaves sessions on.
-fn is_off(text: &str, notes: &mut Vec<String>) -> bool {
-    let text = text.trim();
-    if !matches!(text, "on" | "off") {
+/// The value of an annotation that takes one of `values`. Another value adds a note that ends with `otherwise`, and counts as absent.
+fn choice(
+    annotations: &BTreeMap<String, String>,
+    name: &str,
+    values: &[&'static str],
+    otherwise: &str,
+    notes: &mut Vec<String>,
+) -> Option<&'static str> {
+    let text = annotations.get(name)?.trim();
+    let chosen = values.iter().copied().find(|value| *value == text);
+    if chosen.is_none() {
         let text: String = text.chars().take(80).collect();
         notes.push(format!(
-            "metadata.annotations[{SESSIONS_ANNOTATION}]: {text:?} is not on or off: callers keep sessions"
+            "metadata.annotations[{name}]: {text:?} is not {}: {otherwise}",
+            values.join(" or ")
         ));
     }
-    text == "off"
+    chosen
+}
+
+/// Parses the name of the required policy. It fails closed: an invalid name requires a policy that cannot exist.
+fn policy_name(text: &str, notes: &mut Vec<String>) -> String {
+    let name = text.trim();
+    if is_object_name(name) {
+        return name.to_owned();
+    }
+    let name: String = name.chars().take(80).collect();
+    notes.push(format!(
+        "metadata.annotations[{REQUIRE_POLICY_ANNOTATION}]: {name:?} is not the name of one AccessPolicy, without its namespace: \
+         the import is not served until the name is corrected"
+    ));
+    INVALID_POLICY_NAME.to_owned()
 }
 
 /// Parses the foreign callers annotation. An invalid entry admits nobody and adds a note.
@@ -231,6 +291,46 @@ mod tests {
         let note = "metadata.annotations[sealane.dev/traffic]: \"everywhere\" is not local, spread or zone: \
              callers use their own cluster's setting";
         assert_eq!(reduced("everywhere"), (None, vec![note.to_owned()]));
+    }
+
+    fn annotated(name: &str, text: &str) -> ServiceExport {
+        let object = json!({ "metadata": { "name": "cart", "annotations": { name: text } } });
+        ServiceExport::reduce(serde_json::from_value(object).unwrap()).unwrap().1
+    }
+
+    #[test]
+    fn invalid_or_misspelled_requirement_fails_closed() {
+        for (name, text, required, notes) in [
+            (REQUIRE_POLICY_ANNOTATION, " cart-deny ", Some("cart-deny"), 0),
+            (REQUIRE_POLICY_ANNOTATION, "shop/cart-deny", Some(INVALID_POLICY_NAME), 1),
+            (REQUIRE_POLICY_ANNOTATION, "", Some(INVALID_POLICY_NAME), 1),
+            ("sealane.dev/required-policy", "cart-deny", Some("cart-deny"), 1),
+            ("sealane.dev/requirePolicies", "cart-deny", Some("cart-deny"), 1),
+            ("sealane.dev/reqire-policy", "cart-deny", Some("cart-deny"), 1),
+            ("sealane.dev/policy", "cart-deny", None, 1),
+        ] {
+            let export = annotated(name, text);
+            assert_eq!(
+                (export.required_policy.as_deref(), export.notes.len()),
+                (required, notes),
+                "{name}: {text}"
+            );
+        }
+        assert!(!is_object_name(INVALID_POLICY_NAME));
+    }
+
+    #[test]
+    fn tcp_failover_and_intended_difference_need_their_exact_values() {
+        for (text, is_set, notes) in [("enabled", true, 0), ("disabled", false, 0), ("true", false, 1)] {
+            let export = annotated(TCP_FAILOVER_ANNOTATION, text);
+            assert_eq!((export.allows_tcp_failover, export.notes.len()), (is_set, notes), "{text}");
+            let (_, exported) = crate::catalog::exported_metadata(&export).unwrap();
+            assert_eq!(sealane_core::model::service::allows_tcp_failover(&exported), is_set, "{text}");
+        }
+        for (text, is_set, notes) in [("intended", true, 0), ("yes", false, 1)] {
+            let export = annotated(ACCESS_DIFFERS_ANNOTATION, text);
+            assert_eq!((export.is_access_difference_intended, export.notes.len()), (is_set, notes), "{text}");
+        }
     }
 
     #[test]

@@ -143,6 +143,7 @@ pub fn shard(pods: &[&str]) -> ExportShard {
         generation: Some(3),
         without_sessions: false,
         foreign_callers: Vec::new(),
+        is_access_difference_intended: false,
         exit: None,
     }
 }

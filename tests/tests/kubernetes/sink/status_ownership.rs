@@ -12,6 +12,7 @@ fn exported(fixture: &mut SinkFixture, reason: InvalidExportReason) {
     let export = Export { spec: Err(reason), importers: None, created: Millis(1) };
     let shard = ExportShard {
         foreign_callers: Vec::new(),
+        is_access_difference_intended: false,
         exit: None,
         without_sessions: false,
         export,
