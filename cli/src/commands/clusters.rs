@@ -5,6 +5,7 @@ use sealane_api::{Added, Cluster, LeaseState, OneCluster};
 use sealane_client::output::{self, OutputFormat, ago, or_dash};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
+use sealane_core::text::one_line;
 use std::time::Duration;
 
 /// Lists all clusters, one per line.
@@ -26,12 +27,22 @@ pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
             "certificate until",
             "view",
         ];
-        let members = output::table(header, answer.clusters.iter().map(row));
+        let members = output::table(header, answer.clusters.iter().map(row)) + &notes(&answer.clusters);
         match answer.added.is_empty() {
             true => members,
             false => format!("{members}\n\n{}", admissions_table(&answer.added)),
         }
     })
+}
+
+/// A line for each drain, and for each identity grant that is not the default.
+fn notes(clusters: &[Cluster]) -> String {
+    let drains =
+        clusters.iter().filter_map(|c| Some(format!("{} is {}", c.name, c.drain.as_ref()?.summary())));
+    let limited = clusters.iter().filter(|c| c.identities != ["*"]);
+    let grants = limited.map(|c| format!("{} has the identity grant {}", c.name, c.identities.join(", ")));
+    let lines: String = drains.chain(grants).map(|line| format!("\n{}", one_line(line))).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 /// The table of clusters that may join with tokens of their own issuer.
@@ -40,7 +51,12 @@ fn admissions_table(added: &[Added]) -> String {
         let keys = if a.fetched { "fetched".to_owned() } else { format!("{} static", a.keys.len()) };
         [
             a.name.clone(),
-            if a.member { "yes" } else { "not yet" }.to_owned(),
+            match (a.member, a.drained) {
+                (true, _) => "yes",
+                (false, false) => "not yet",
+                (false, true) => "not yet (joins drained)",
+            }
+            .to_owned(),
             a.issuer.clone().unwrap_or_else(|| "any".to_owned()),
             keys,
             a.subject.clone(),
@@ -57,7 +73,7 @@ fn row(c: &Cluster) -> [String; 10] {
     });
     [
         c.name.clone(),
-        super::enum_label(&c.standing),
+        state(c),
         lease_state(c),
         or_dash(c.lease.since_ms.map(since)),
         or_dash(c.last_heard_ms.map(since)),
@@ -67,6 +83,12 @@ fn row(c: &Cluster) -> [String; 10] {
         certificate(c),
         or_dash(view),
     ]
+}
+
+/// The cluster's standing, and whether it is drained.
+fn state(c: &Cluster) -> String {
+    let drain = c.drain.as_ref().map(|drain| format!(", {}", drain.label()));
+    super::enum_label(&c.standing) + &drain.unwrap_or_default()
 }
 
 /// The expiry of the agent's certificate.
@@ -122,11 +144,13 @@ fn text(c: &Cluster) -> String {
         ("trust domain", c.trust_domain.clone()),
         ("kube-system UID", or_dash(c.uid.as_ref())),
         ("state", super::enum_label(&c.standing)),
+        ("drain", or_dash(c.drain.as_ref().map(|drain| one_line(drain.summary())))),
         ("lease", lease(c)),
         ("session", or_dash(session)),
         ("certificate until", certificate(c)),
         ("network", c.network.clone()),
         ("imports into", c.interest.join(", ")),
+        ("identity grant", c.identities.join(", ")),
         ("view acknowledged", or_dash(view)),
     ];
     let mut text = String::new();
@@ -176,7 +200,7 @@ fn text(c: &Cluster) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use sealane_api::{Gateway, Lease, Locality, Standing};
+    use sealane_api::{Drain, Gateway, Lease, Locality, Standing};
 
     pub(in crate::commands) fn cluster(
         standing: Standing,
@@ -204,6 +228,8 @@ pub(super) mod tests {
             bundle_sequence: None,
             exports: 0,
             imports: 0,
+            identities: vec!["*".to_owned()],
+            drain: None,
             lanes: Vec::new(),
             witnesses: Vec::new(),
             view: None,
@@ -219,6 +245,27 @@ pub(super) mod tests {
         let text = text(&Cluster { certificate_expired: true, ..expired });
         assert!(text.contains("\ncertificate until  2026-11-28T11:40:34Z (expired)\n"), "{text}");
         assert!(text.contains("\nlease              expired, since 7s ago\n"), "{text}");
+    }
+
+    #[test]
+    fn a_drain_and_an_identity_grant_are_shown() {
+        let plain = cluster(Standing::Live, LeaseState::Live, None);
+        assert_eq!(notes(std::slice::from_ref(&plain)), "");
+        let drain = Drain {
+            keep_percent: 10,
+            since: "T1".to_owned(),
+            by: Some("ada".to_owned()),
+            ..Drain::default()
+        };
+        let west = Cluster { drain: Some(drain), identities: vec!["shop".to_owned()], ..plain };
+        assert_eq!(row(&west)[1], "live, drained to 10%");
+        let text = text(&west);
+        assert!(text.contains("\ndrain              drained to 10% by ada since T1\n"), "{text}");
+        assert!(text.contains("\nidentity grant     shop\n"), "{text}");
+        assert_eq!(
+            notes(&[west]),
+            "\n\nwest is drained to 10% by ada since T1\nwest has the identity grant shop"
+        );
     }
 
     #[test]

@@ -44,9 +44,11 @@ fn problem_note(service: &Service, problems: &[Problem]) -> Option<String> {
 }
 
 fn row(s: &Service) -> [String; 6] {
-    let export = |e: &Export| match &e.reason {
-        None => format!("{} {}/{}", e.cluster, e.ready, e.endpoints),
-        Some(reason) => format!("{} ({reason})", e.cluster),
+    let export = |e: &Export| match (&e.reason, &e.missing_policy, &e.drain) {
+        (Some(reason), ..) => format!("{} ({reason})", e.cluster),
+        (None, Some(_), _) => format!("{} (MissingPolicy)", e.cluster),
+        (None, None, Some(drain)) => format!("{} {}/{} ({})", e.cluster, e.ready, e.endpoints, drain.label()),
+        (None, None, None) => format!("{} {}/{}", e.cluster, e.ready, e.endpoints),
     };
     let conflicts: Vec<&str> = s.conflicts.iter().map(|c| c.reason.as_str()).collect();
     [
@@ -84,15 +86,53 @@ pub async fn one(client: &StatusClient, service: &ServiceKey, format: OutputForm
         let conflict = |c: &Conflict| format!("\n{}: {}", c.reason, one_line(c.message.clone()));
         let conflicts: String = service.conflicts.iter().map(conflict).collect();
         format!(
-            "{}/{}  {}  {}\nimported by {}\n\n{table}{conflicts}{}",
+            "{}/{}  {}  {}\nimported by {}{}\n\n{table}{conflicts}{}",
             service.namespace,
             service.name,
             or_dash(service.service_type.as_ref()),
             ports(service),
             service.importers.join(", "),
+            configuration(service),
             foreign::section(&foreign)
         )
     })
+}
+
+/// The lines about a service's owner, the copies of its routes, its required policy, and its drained exporters.
+fn configuration(service: &Service) -> String {
+    let listed = |what: &str, names: Vec<&str>| match names.is_empty() {
+        true => String::new(),
+        false => format!("; {what} {}", names.join(", ")),
+    };
+    let owner = service.owner.iter().map(|owner| {
+        let equal = listed("equal copies of its routes and policies in", service.equal_copies().collect());
+        format!(
+            "owned by {owner}{equal}{}",
+            listed("differing copies in", service.differing_copies().collect())
+        )
+    });
+    let required = service.required_policy.iter().map(|policy| {
+        let lacking = listed("it is missing, so no calls go to", service.lacking_required_policy().collect());
+        format!("requires the AccessPolicy {policy}{lacking}")
+    });
+    let own_requirements = service.exports.iter().filter_map(|export| {
+        let policy =
+            export.missing_policy.as_ref().filter(|_| export.missing_policy != service.required_policy)?;
+        Some(format!(
+            "{} gets no calls, because it lacks the AccessPolicy {policy} that its own export requires",
+            export.cluster
+        ))
+    });
+    let drains = service
+        .exports
+        .iter()
+        .filter_map(|e| Some(format!("{} is {}", e.cluster, e.drain.as_ref()?.summary())));
+    owner
+        .chain(required)
+        .chain(own_requirements)
+        .chain(drains)
+        .map(|line| format!("\n{}", one_line(line)))
+        .collect()
 }
 
 /// The exports of a service, oldest first.
@@ -168,9 +208,8 @@ mod tests {
     use super::*;
     use sealane_api::{Locality, Tier};
 
-    #[test]
-    fn exports_are_numbered_from_the_oldest() {
-        let export = |cluster: &str, observed| Export {
+    fn export(cluster: &str, observed: u64) -> Export {
+        Export {
             cluster: cluster.to_owned(),
             valid: true,
             reason: None,
@@ -178,7 +217,40 @@ mod tests {
             endpoints: 2,
             ready: 1,
             changed: "1.60".to_owned(),
+            routing_in_force: Some(true),
+            missing_policy: None,
+            drain: None,
+        }
+    }
+
+    #[test]
+    fn the_owner_the_copies_and_the_required_policy_are_named() {
+        let drain = sealane_api::Drain { since: "T1".to_owned(), ..Default::default() };
+        let service = Service {
+            namespace: "shop".to_owned(),
+            name: "cart".to_owned(),
+            service_type: None,
+            ports: Vec::new(),
+            exports: vec![
+                Export { drain: Some(drain), ..export("west", 1) },
+                Export { missing_policy: Some("deny".to_owned()), ..export("east", 2) },
+                Export { routing_in_force: Some(false), ..export("north", 3) },
+            ],
+            conflicts: Vec::new(),
+            importers: Vec::new(),
+            owner: Some("west".to_owned()),
+            required_policy: Some("deny".to_owned()),
         };
+        assert_eq!(
+            configuration(&service),
+            "\nowned by west; equal copies of its routes and policies in east; differing copies in north\n\
+             requires the AccessPolicy deny; it is missing, so no calls go to east\nwest is drained since T1"
+        );
+        assert_eq!(row(&service)[3], "west 1/2 (drained), east (MissingPolicy), north 1/2");
+    }
+
+    #[test]
+    fn exports_are_numbered_from_the_oldest() {
         let table = exports(&[export("west", 51), export("east", 58)]);
         let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|l| l.split_whitespace().collect()).collect();
         assert_eq!(rows, [["west", "yes", "1/2", "1", "1.60"], ["east", "yes", "1/2", "2", "1.60"]]);

@@ -223,6 +223,8 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         0 => String::new(),
         waiting => format!("agents      {waiting} waiting for the servers\n"),
     };
+    let drains = status.drains.iter().map(|(name, drain)| one_line(format!("{name} is {}", drain.summary())));
+    let drains: String = drains.map(|line| format!("drain       {line}\n")).collect();
     let rows = servers.iter().map(|s| {
         [
             s.id.to_string(),
@@ -234,7 +236,7 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         ]
     });
     let mut text = format!(
-        "{problems}federation  {} ({})\nrevision    {}\nclusters    {}\n{agents}services    {}\n\n{}",
+        "{problems}federation  {} ({})\nrevision    {}\nclusters    {}\n{drains}{agents}services    {}\n\n{}",
         status.federation,
         status.trust_domain,
         freshness(&status.freshness),
@@ -301,6 +303,19 @@ mod tests {
         assert!(!text(&overview).contains("waiting"));
         overview.status.waiting_agents = 3;
         assert!(text(&overview).contains("\nagents      3 waiting for the servers\nservices "));
+    }
+
+    #[test]
+    fn a_drain_has_a_line_and_is_no_problem() {
+        let mut overview = overview(None);
+        let drain =
+            sealane_api::Drain { since: "T1".to_owned(), reason: "upgrade".to_owned(), ..Default::default() };
+        overview.status.drains.insert("west".to_owned(), drain);
+        assert!(
+            text(&overview)
+                .contains("\ndrain       west is drained since T1; reason: \"upgrade\"\nservices ")
+        );
+        assert!(overview.verdict(Some(Severity::Warning)).is_none());
     }
 
     #[test]

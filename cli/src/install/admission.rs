@@ -251,6 +251,8 @@ mod tests {
             trust_domain: "east.test".to_owned(),
             exports: exports.iter().map(|&pattern| pattern.to_owned()).collect(),
             imports: vec!["*".to_owned()],
+            identities: vec!["*".to_owned()],
+            drained: false,
             issuer: None,
             fetched: false,
             keys: Vec::new(),

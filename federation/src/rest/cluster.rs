@@ -82,6 +82,8 @@ fn added(state: &state::State, admission: &Admission) -> api::Added {
         trust_domain: admission.trust_domain.to_string(),
         exports: admission.exports.namespaces.clone(),
         imports: admission.imports.namespaces.clone(),
+        identities: admission.identities.namespaces.clone(),
+        drained: admission.drained,
         issuer: admission.issuer.name().map(ToString::to_string),
         fetched: matches!(admission.issuer, TokenIssuer::Discovery { .. }),
         keys,
@@ -205,10 +207,26 @@ fn cluster_of(reading: &ReadContext, c: &Cluster, context: &ClusterListContext<'
         bundle_sequence: c.bundle.as_ref().map(|b| b.sequence),
         exports: count(usize::try_from(state.tally(c.id).services).unwrap_or(usize::MAX)),
         imports: count(context.importable.count(c)),
+        identities: c.identities.namespaces.clone(),
+        drain: drain(c),
         lanes: lanes(state, c),
         witnesses: witnesses(&liveness),
         view: contact.and_then(applied),
     }
+}
+
+/// A cluster's drain, as the API shows it.
+pub(super) fn drain(cluster: &Cluster) -> Option<api::Drain> {
+    let drain = cluster.drain.as_ref()?;
+    Some(api::Drain {
+        keep_percent: drain.spec.keep_percent,
+        since: rfc3339(drain.since),
+        until: drain.until().map(rfc3339),
+        by: drain.by.as_ref().map(ToString::to_string),
+        reason: drain.spec.reason.clone(),
+        gateways: drain.spec.gateways,
+        close_after_ms: drain.spec.close_after_ms,
+    })
 }
 
 fn applied(contact: &LastAgentContact) -> Option<api::AppliedView> {

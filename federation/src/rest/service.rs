@@ -1,6 +1,6 @@
 //! `/services`: exported services, and the endpoints that an importing cluster receives.
 
-use super::cluster::find_cluster;
+use super::cluster::{drain, find_cluster};
 use super::explain::in_use;
 use super::pagination::{PaginationQuery, QueryParams, ValueFilter};
 use super::{ApiErrorResponse, ApiJson, ReadContext, count, locality};
@@ -11,7 +11,7 @@ use sealane_core::compute::{MergedExport, ViewComputation, explain as weigh, mer
 use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{self, Export};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey, ServiceName};
-use sealane_core::state::{Cluster, Shard, State};
+use sealane_core::state::{Cluster, ServiceConfig, Shard, State};
 use sealane_core::view::{self, Candidate};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -188,15 +188,17 @@ fn service_of(computation: &ViewComputation<'_>, key: &ServiceKey) -> Option<api
     if exports.is_empty() {
         return None;
     }
-    let merged = merged(&exports);
+    let (merged, config) = (merged(&exports), state.service_config(key));
     Some(api::Service {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         service_type: merged.as_ref().map(|m| m.spec.service_type.as_str().to_owned()),
         ports: merged.iter().flat_map(|m| &m.spec.ports).map(port).collect(),
-        exports: exports.iter().map(|(cluster, shard)| export(computation, cluster, shard)).collect(),
+        exports: exports.iter().map(|(cluster, shard)| export(computation, config, cluster, shard)).collect(),
         conflicts: merged.iter().flat_map(|m| &m.conflicts).map(conflict).collect(),
         importers: importers(computation, key, state).iter().map(ToString::to_string).collect(),
+        owner: config.owner.map(|owner| owner.cluster.name.to_string()),
+        required_policy: config.required_policy().map(str::to_owned),
     })
 }
 
@@ -247,8 +249,15 @@ fn port(port: &sealane_core::model::service::Port) -> api::Port {
     }
 }
 
-fn export(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -> api::Export {
+fn export(
+    computation: &ViewComputation<'_>,
+    config: ServiceConfig<'_>,
+    cluster: &Cluster,
+    shard: &Shard,
+) -> api::Export {
     let invalid = shard.export.spec.as_ref().err();
+    let (objects, spec) = (shard.export.routing(), shard.export.spec.as_ref().ok());
+    let missing_policy = spec.and_then(|spec| spec.protection.missing_policy(config.required_policy()));
     api::Export {
         cluster: cluster.name.to_string(),
         valid: invalid.is_none(),
@@ -257,6 +266,9 @@ fn export(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -
         endpoints: count(shard.endpoints.len()),
         ready: count(ready(computation, cluster, shard)),
         changed: shard.changed.to_string(),
+        routing_in_force: (!objects.is_empty()).then(|| objects.iter().all(|object| config.includes(object))),
+        missing_policy: missing_policy.map(str::to_owned),
+        drain: drain(cluster),
     }
 }
 

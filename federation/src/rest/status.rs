@@ -1,6 +1,6 @@
 //! `/status` and `/servers`: the federation's summary and its server list.
 
-use super::cluster::standing;
+use super::cluster::{drain, standing};
 use super::problems::{CLOCK_SKEW_WINDOW_MS, clock_offset, problems_with_input, to_api_problems, unanswered};
 use super::{ApiJson, ReadContext, count, foreign};
 use crate::identity::expiry;
@@ -63,6 +63,12 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
         foreign_meshes: foreign::reports(&reading, &collected)
             .filter(|(_, report)| report.kind == ForeignKind::Mesh)
             .map(foreign::to_api)
+            .collect(),
+        drains: reading
+            .state
+            .clusters
+            .values()
+            .filter_map(|c| drain(c).map(|drain| (c.name.to_string(), drain)))
             .collect(),
         unanswered: unanswered(&collected),
         freshness: reading.freshness,

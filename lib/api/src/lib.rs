@@ -6,6 +6,7 @@ pub mod access;
 pub mod agent_routes;
 pub mod ask;
 pub mod config_objects;
+mod drain;
 pub mod egress;
 mod events;
 mod foreign;
@@ -21,6 +22,7 @@ mod traffic;
 mod trust;
 mod what_if;
 
+pub use drain::Drain;
 pub use events::{FoundProblems, NewRevision, NewTraffic};
 pub use foreign::ForeignObject;
 pub use history::{History, HistoryEntry, HistorySubject};
@@ -127,6 +129,9 @@ pub struct Status {
     /// The ForeignMeshes of all clusters.
     #[serde(default)]
     pub foreign_meshes: Vec<ForeignObject>,
+    /// The drains that are in force, by cluster name.
+    #[serde(default)]
+    pub drains: BTreeMap<String, Drain>,
 }
 
 /// A server's raft role.
@@ -207,6 +212,12 @@ pub struct Added {
     pub exports: Vec<String>,
     /// The import grant: patterns for the namespaces into which the cluster may import services.
     pub imports: Vec<String>,
+    /// The identity grant: patterns for the namespaces whose identities other clusters accept from the cluster.
+    #[serde(default = "all_namespaces")]
+    pub identities: Vec<String>,
+    /// Whether the cluster is drained when it joins. For a member, see the cluster's `drain`.
+    #[serde(default)]
+    pub drained: bool,
     /// The required `iss` claim of the cluster's tokens; `null` accepts any.
     pub issuer: Option<String>,
     /// Whether the servers fetch the issuer's keys. If false, the keys are static.
@@ -221,6 +232,11 @@ pub struct Added {
     /// join). Deleting that object then removes the admission. Older servers omit this field.
     #[serde(default)]
     pub declared: bool,
+}
+
+/// The identity grant of servers before 0.5, which do not report one.
+fn all_namespaces() -> Vec<String> {
+    sealane_core::state::NamespaceGrant::all().namespaces
 }
 
 /// The response of `GET /api/v1/clusters/{name}`.
@@ -284,6 +300,12 @@ pub struct Cluster {
     pub exports: u32,
     /// The number of services that the cluster imports.
     pub imports: u32,
+    /// The identity grant: patterns for the namespaces whose identities other clusters accept from the cluster.
+    #[serde(default = "all_namespaces")]
+    pub identities: Vec<String>,
+    /// The cluster's drain; `null` if it is not drained.
+    #[serde(default)]
+    pub drain: Option<Drain>,
     /// The cluster's reports on whether it reaches other clusters.
     pub lanes: Vec<Lane>,
     /// The other clusters that could be witnesses for this one: they probe it and report whether it is up.
@@ -515,9 +537,39 @@ pub struct Service {
     pub conflicts: Vec<Conflict>,
     /// The clusters that import the service.
     pub importers: Vec<String>,
+    /// The exporter that sets the service's federation-wide routes, TrafficPolicy and required policy; `null` while no export
+    /// is valid.
+    #[serde(default)]
+    pub owner: Option<String>,
+    /// The name of the AccessPolicy that every exporter needs in order to serve; `null` if none is required.
+    #[serde(default)]
+    pub required_policy: Option<String>,
 }
 
 impl Service {
+    /// The exporters, other than the owner, whose federation-wide objects are all equal copies of those in force.
+    pub fn equal_copies(&self) -> impl Iterator<Item = &str> {
+        self.other_senders(true)
+    }
+
+    /// The exporters that send a federation-wide object that is not in force.
+    pub fn differing_copies(&self) -> impl Iterator<Item = &str> {
+        self.other_senders(false)
+    }
+
+    fn other_senders(&self, in_force: bool) -> impl Iterator<Item = &str> {
+        let senders = self.exports.iter().filter(move |export| export.routing_in_force == Some(in_force));
+        senders.map(|export| export.cluster.as_str()).filter(|name| self.owner.as_deref() != Some(*name))
+    }
+
+    /// The exporters that lack the service's required policy.
+    pub fn lacking_required_policy(&self) -> impl Iterator<Item = &str> {
+        let lacks = |export: &&Export| {
+            export.missing_policy.is_some() && export.missing_policy == self.required_policy
+        };
+        self.exports.iter().filter(lacks).map(|export| export.cluster.as_str())
+    }
+
     /// The worst problem that makes calls to the service fail, or threatens to: its own, or an error of a cluster that is
     /// alone in serving it. `problems` are sorted worst first.
     #[must_use]
@@ -532,7 +584,12 @@ impl Service {
         match kind.as_str() {
             _ if problem.concerns(&format!("{}/{}", self.namespace, self.name)) => true,
             "cluster" if problem.cuts_off_cluster() => {
-                let serves = |export: &Export| export.cluster != *name && export.valid && export.ready > 0;
+                let serves = |export: &Export| {
+                    export.cluster != *name
+                        && export.valid
+                        && export.ready > 0
+                        && export.missing_policy.is_none()
+                };
                 self.exports.iter().any(|export| export.cluster == *name) && !self.exports.iter().any(serves)
             }
             _ => false,
@@ -571,6 +628,16 @@ pub struct Export {
     pub ready: u32,
     /// The revision at which the export last changed.
     pub changed: String,
+    /// Whether all federation-wide routes and policies of this export are in force, as the owner's or as equal copies; `null`
+    /// if it has none.
+    #[serde(default)]
+    pub routing_in_force: Option<bool>,
+    /// The required AccessPolicy that the cluster lacks. The export then gets no calls.
+    #[serde(default)]
+    pub missing_policy: Option<String>,
+    /// The drain of the exporting cluster; `null` if it is not drained.
+    #[serde(default)]
+    pub drain: Option<Drain>,
 }
 
 /// A conflict between several clusters' exports of the same service.

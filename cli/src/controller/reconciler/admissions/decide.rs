@@ -191,6 +191,8 @@ mod tests {
             trust_domain: "east.sealane.local".to_owned(),
             exports: vec!["*".to_owned()],
             imports: vec!["*".to_owned()],
+            identities: vec!["*".to_owned()],
+            drained: false,
             issuer: Some(URL.to_owned()),
             fetched: true,
             keys: Vec::new(),
