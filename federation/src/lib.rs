@@ -25,6 +25,7 @@ pub mod args;
 pub mod backup;
 pub mod bundle_endpoint;
 pub mod context;
+mod drain_expiry;
 pub mod history;
 mod https_listener;
 pub mod identity;

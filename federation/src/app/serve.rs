@@ -180,6 +180,7 @@ pub async fn start_with(
     tasks.spawn(serving.leasing.clone().run(stop.clone()));
     tasks.spawn(run_until_cancelled(stop.clone(), rest::problems::diagnosis_loop(serving.clone())));
     tasks.spawn(run_until_cancelled(stop.clone(), rest::observed::failover_check_loop(serving.clone())));
+    tasks.spawn(run_until_cancelled(stop.clone(), crate::drain_expiry::drain_expiry_loop(serving.clone())));
     tasks.spawn(run_until_cancelled(stop.clone(), context::follow_leaders(serving.clone())));
     tasks.spawn(run_until_cancelled(stop.clone(), renew_leaf_loop(serving.pki.clone())));
     if let Some(context) = renew_admin {

@@ -4,6 +4,8 @@
 //! administrator but not the certificate, so the log accepts a revoked certificate's command once the name is added again.
 
 mod add_cluster;
+mod drain;
+mod ownership;
 mod raise_version;
 mod token;
 mod users;
@@ -17,6 +19,7 @@ use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::reply::{RefusalCode, Reply};
 use sealane_core::state::{TokenScope, UserRole};
+use sealane_core::time::Revision;
 use sealane_diagnostics::history::{HistoryChange, Kind as HistoryKind};
 use sealane_diagnostics::problem::AffectedObject;
 use sealane_federation_consensus::error::{MembershipChangeError, ReadIndexError};
@@ -108,6 +111,20 @@ impl AdminService {
         Ok((written.index, written.reply))
     }
 
+    /// Writes a command whose only result is its revision.
+    async fn commit(
+        &self,
+        admin: &ServiceAccount,
+        key: &[u8],
+        action: AdminAction,
+    ) -> Result<Revision, Status> {
+        match self.command(admin.clone(), key, action).await? {
+            (index, Reply::Done) => Ok(self.serving.writer.revision(index)),
+            (_, Reply::Refused(refusal)) => Err(refused(&refusal)),
+            _ => Err(unexpected()),
+        }
+    }
+
     async fn handle_remove_cluster(
         &self,
         request: Request<pb::RemoveClusterRequest>,
@@ -116,15 +133,9 @@ impl AdminService {
         let request = request.into_inner();
         let name: ClusterName = field::name(&request.name, "name").map_err(|e| invalid(&e))?;
         let action = AdminAction::RemoveCluster { name: name.clone() };
-        match self.command(admin.clone(), &request.key, action).await? {
-            (index, Reply::Done) => {
-                tracing::info!(%admin, cluster = %name, "removed a cluster");
-                let revision = Some(self.serving.writer.revision(index).to_wire());
-                Ok(pb::RemoveClusterReply { revision })
-            }
-            (_, Reply::Refused(refusal)) => Err(refused(&refusal)),
-            _ => Err(unexpected()),
-        }
+        let revision = self.commit(&admin, &request.key, action).await?;
+        tracing::info!(%admin, cluster = %name, "removed a cluster");
+        Ok(pb::RemoveClusterReply { revision: Some(revision.to_wire()) })
     }
 }
 
@@ -268,6 +279,30 @@ impl Admin for AdminService {
         request: Request<pb::EndAdmissionRequest>,
     ) -> Result<Response<pb::EndAdmissionReply>, Status> {
         let done = self.handle_end_admission(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
+    async fn drain_cluster(
+        &self,
+        request: Request<pb::DrainClusterRequest>,
+    ) -> Result<Response<pb::DrainClusterReply>, Status> {
+        let done = self.handle_drain_cluster(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
+    async fn undrain_cluster(
+        &self,
+        request: Request<pb::UndrainClusterRequest>,
+    ) -> Result<Response<pb::UndrainClusterReply>, Status> {
+        let done = self.handle_undrain_cluster(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
+    async fn transfer_ownership(
+        &self,
+        request: Request<pb::TransferOwnershipRequest>,
+    ) -> Result<Response<pb::TransferOwnershipReply>, Status> {
+        let done = self.handle_transfer_ownership(request).await;
         done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 

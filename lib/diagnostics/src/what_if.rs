@@ -5,11 +5,13 @@
 
 mod compare;
 mod facts;
+mod ownership;
 #[cfg(test)]
 mod tests;
 
 pub use compare::{TrafficShift, WhatIfDiff, compare};
 pub use facts::{AddressSelector, WhatIfAssumption};
+pub use ownership::{MAX_TRANSFERRED_SERVICES, OnlyCopy, TransferError, TransferPlan};
 
 use sealane_core::apply::events::StateEvents;
 use sealane_core::command::{Action, CatalogChange, Command};

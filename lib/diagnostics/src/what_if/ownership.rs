@@ -1,0 +1,149 @@
+//! What a service would lose of its federation-wide configuration, with a cluster or with a transfer of its ownership.
+
+use sealane_core::identity::ClusterId;
+use sealane_core::model::routing::FederatedObject;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::state::{Exporter, State};
+use std::collections::BTreeSet;
+
+/// The most services in one transfer, which keeps its log entry below 128 KiB.
+pub const MAX_TRANSFERRED_SERVICES: usize = 1_000;
+/// The most dropped objects that a transfer lists.
+const MAX_DROPPED_OBJECTS: usize = 1_000;
+
+fn object_name(service: &ServiceKey, object: &FederatedObject) -> String {
+    format!("{} {}/{}", object.kind, service.namespace, object.name)
+}
+
+/// Objects in force that no remaining exporter of their service has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OnlyCopy {
+    /// The service.
+    pub service: ServiceKey,
+    /// The objects, such as `HTTPRoute shop/cart`.
+    pub objects: Vec<String>,
+}
+
+impl OnlyCopy {
+    /// The objects that would leave with the exports that `is_leaving` selects. `None` if there are none, or no exporter remains.
+    #[must_use]
+    pub fn of(state: &State, service: &ServiceKey, is_leaving: impl Fn(ClusterId) -> bool) -> Option<Self> {
+        let remaining = Vec::from_iter(state.exporters(service).filter(|it| !is_leaving(it.cluster.id)));
+        let is_lost = |object: &&FederatedObject| remaining.iter().all(|it| it.copy_of(object).is_none());
+        let lost = state.service_config(service).objects().filter(is_lost);
+        let objects = Vec::from_iter(lost.map(|object| object_name(service, object)));
+        (!objects.is_empty() && !remaining.is_empty()).then(|| OnlyCopy { service: service.clone(), objects })
+    }
+
+    /// The objects that only one cluster has, of the services that others export too.
+    #[must_use]
+    pub fn in_cluster(state: &State, cluster: ClusterId) -> Vec<Self> {
+        state
+            .services_of(cluster)
+            .filter_map(|service| Self::of(state, service, |id| id == cluster))
+            .collect()
+    }
+}
+
+/// Why ownership cannot be transferred.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// A cluster is not a member.
+    #[error("there is no cluster {0}: `sealane clusters` lists the members")]
+    NoCluster(ClusterName),
+    /// Both clusters are the same.
+    #[error("{0} is both the present and the new owner: name two clusters")]
+    SameCluster(ClusterName),
+    /// The request names too many services.
+    #[error("one transfer may name at most {MAX_TRANSFERRED_SERVICES} services: split the list")]
+    TooManyServices,
+    /// The new owner does not export a named service.
+    #[error("{cluster} has no valid export of {service}, and only an exporter can own a service")]
+    NotExported {
+        /// The new owner.
+        cluster: ClusterName,
+        /// The service.
+        service: ServiceKey,
+    },
+    /// A third cluster owns a named service.
+    #[error("{owner} owns {service}: name it as the present owner")]
+    OtherOwner {
+        /// The owner.
+        owner: ClusterName,
+        /// The service.
+        service: ServiceKey,
+    },
+}
+
+/// The effect of one transfer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransferPlan {
+    /// The services that get the new owner.
+    pub services: BTreeSet<ServiceKey>,
+    /// How many more need another transfer.
+    pub remaining: usize,
+    /// How many services keep their owner, because the new one does not export them.
+    pub not_exported: usize,
+    /// The objects and required policies that would no longer be in force.
+    pub dropped: Vec<String>,
+}
+
+impl TransferPlan {
+    /// Plans the transfer of the `named` services, or without any, of all that `from` owns and `to` exports.
+    ///
+    /// # Errors
+    /// Fails if a cluster is unknown, or a named service cannot be transferred between the two.
+    pub fn new(
+        state: &State,
+        from: &ClusterName,
+        to: &ClusterName,
+        named: BTreeSet<ServiceKey>,
+    ) -> Result<Self, TransferError> {
+        let id = |name: &ClusterName| {
+            state.cluster_named(name).map(|it| it.id).ok_or_else(|| TransferError::NoCluster(name.clone()))
+        };
+        let (old, new) = (id(from)?, id(to)?);
+        if old == new {
+            return Err(TransferError::SameCluster(to.clone()));
+        }
+        if named.len() > MAX_TRANSFERRED_SERVICES {
+            return Err(TransferError::TooManyServices);
+        }
+        let owner = |service: &ServiceKey| state.service_config(service).owner.map(|owner| owner.cluster);
+        for service in &named {
+            if state.exporter(service, new).is_none() {
+                return Err(TransferError::NotExported { cluster: to.clone(), service: service.clone() });
+            }
+            // The new owner may own it already, so that a retry succeeds.
+            if let Some(other) = owner(service).filter(|owner| ![old, new].contains(&owner.id)) {
+                return Err(TransferError::OtherOwner {
+                    owner: other.name.clone(),
+                    service: service.clone(),
+                });
+            }
+        }
+        let mut plan = TransferPlan { services: named, remaining: 0, not_exported: 0, dropped: Vec::new() };
+        if plan.services.is_empty() {
+            let owned = state.services_of(old).filter(|it| owner(it).is_some_and(|owner| owner.id == old));
+            let (exported, others): (Vec<_>, Vec<_>) =
+                owned.partition(|it| state.exporter(it, new).is_some());
+            plan.remaining = exported.len().saturating_sub(MAX_TRANSFERRED_SERVICES);
+            plan.not_exported = others.len();
+            plan.services = exported.into_iter().take(MAX_TRANSFERRED_SERVICES).cloned().collect();
+        }
+        let lost = plan.services.iter().filter_map(|it| Some(dropped(state, it, state.exporter(it, new)?)));
+        plan.dropped = lost.flatten().take(MAX_DROPPED_OBJECTS).collect();
+        Ok(plan)
+    }
+}
+
+fn dropped(state: &State, service: &ServiceKey, owner: Exporter<'_>) -> Vec<String> {
+    let config = state.service_config(service);
+    let objects = config.objects().filter(|object| owner.copy_of(object).is_none());
+    let policy = config
+        .required_policy()
+        .filter(|policy| owner.spec.protection.required_policy.as_deref() != Some(*policy))
+        .map(|policy| format!("the requirement of the AccessPolicy {}/{policy}", service.namespace));
+    let names = objects.map(|object| object_name(service, object)).chain(policy);
+    names.map(|name| format!("{name} for {service}")).collect()
+}
