@@ -25,6 +25,9 @@ pub const MESH_LABEL: &str = "sealane.dev/mesh";
 pub const INJECTED_MESH: &str = "sealane.dev/injected-mesh";
 /// The Service annotation that lists ports, by number or name, whose traffic is never handled as HTTP.
 pub const OPAQUE_PORTS: &str = "sealane.dev/opaque-ports";
+/// The annotation or label with which a Service's local name leads to its import (`clusterset`), or does not (`cluster`). A
+/// namespace sets the default for its Services.
+pub const LOCAL_NAME: &str = "sealane.dev/local-name";
 /// The pod annotation with the result of sidecar injection.
 pub const STATUS_ANNOTATION: &str = "sealane.dev/inject-status";
 /// The annotation of a mirror pod (a static pod's API object). Such a pod gets no sidecar.

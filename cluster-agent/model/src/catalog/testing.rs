@@ -57,6 +57,7 @@ pub fn facts(kind: ServiceKind) -> IndexedObject {
             cluster_ips: Box::default(),
             selection: Some(Default::default()),
             external: None,
+            local_name: None,
         },
     )
 }

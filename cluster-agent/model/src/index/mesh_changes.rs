@@ -79,6 +79,7 @@ impl ClusterIndex {
                 let old = self.namespaces.get(name);
                 old.map_or(Ok(None), NamespacePart::mesh_mode) != namespace.mesh_mode()
                     || old.is_some_and(|old| old.annotations != namespace.annotations)
+                    || old.and_then(NamespacePart::local_name) != namespace.local_name()
             }
             IndexedObject::Node(name, node) => {
                 let old = self.nodes.get(name);
@@ -118,6 +119,7 @@ impl ClusterIndex {
             }
             IndexedObjectKey::Namespace(name) => {
                 self.pods.in_namespace(name).for_each(|(key, _)| self.mark_pod_and_services(key, changes));
+                self.mark_local_names(name, changes);
             }
             IndexedObjectKey::Node(name) => {
                 let pods = self.pods.iter().filter(|(_, pod)| pod.node.as_deref() == Some(name));

@@ -1,8 +1,8 @@
 //! Services, reduced to the fields that the agent keeps in its index.
 
 use super::{
-    ExternalFrontends, FieldError, FieldErrors, collect_valid, name_of, namespace_of, non_empty, port_number,
-    protocol,
+    ExternalFrontends, FieldError, FieldErrors, LocalNameScope, collect_valid, name_of, namespace_of,
+    non_empty, port_number, protocol,
 };
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -32,6 +32,8 @@ pub struct ServiceInfo {
     pub selection: Option<PodSelection>,
     /// The node ports and external addresses that are equivalent to the cluster IPs.
     pub external: Option<Box<ExternalFrontends>>,
+    /// What the Service asks for with `sealane.dev/local-name`. `None` leaves it to the namespace.
+    pub local_name: Option<LocalNameScope>,
 }
 
 /// The selector and the target ports of a Service, as hashes, which need less memory.
@@ -137,7 +139,9 @@ pub fn reduce(
         ),
         ip_families: families(&spec.ip_families.unwrap_or_default(), field_errors)?,
     };
-    Ok((key, ServiceInfo { facts, cluster_ips, selection, external }))
+    let (annotations, labels) = (object.metadata.annotations.as_ref(), object.metadata.labels.as_ref());
+    let local_name = LocalNameScope::requested(annotations, labels, field_errors);
+    Ok((key, ServiceInfo { facts, cluster_ips, selection, external, local_name }))
 }
 
 fn cluster_ips(spec: &core_v1::ServiceSpec, field_errors: &mut FieldErrors) -> Box<[IpAddr]> {

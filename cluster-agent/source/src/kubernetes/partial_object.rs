@@ -171,6 +171,7 @@ impl SlimObject for SlimNamespace {
         let object = NamespaceObject { metadata: self.metadata.into_object_meta() };
         let (key, part) = index::NamespacePart::reduce(object)?;
         field_errors.extend(part.mesh_label_error());
+        field_errors.extend(part.local_name_errors());
         Ok(Some(IndexedObject::Namespace(key, part)))
     }
 }

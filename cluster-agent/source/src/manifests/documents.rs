@@ -410,6 +410,7 @@ fn parse_object(
                     NamespacePart::reduce(object)
                 })?;
             field_errors.extend(namespace.mesh_label_error());
+            field_errors.extend(namespace.local_name_errors());
             Some(IndexedObject::Namespace(name, namespace))
         }
         Kind::EndpointSlice => reduce_lenient(text, field_errors, SliceInfo::reduce)?
