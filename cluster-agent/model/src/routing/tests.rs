@@ -1,11 +1,14 @@
 //! A cluster `east` for the tests of routing, from its objects to the messages for its proxies.
 
+mod failover;
 mod federated;
+mod federation;
 mod findings;
 mod ingress;
 mod local;
 mod protocols;
 mod proxies;
+mod simulation;
 mod status;
 
 use super::*;
