@@ -6,7 +6,9 @@
 
 mod catalog;
 mod clusters;
+mod drain;
 mod members;
+mod ownership;
 mod routing;
 mod servers;
 #[cfg(test)]
@@ -84,6 +86,14 @@ kinds! {
     ClusterReadmitted = "cluster-readmitted",
     /// A cluster was removed.
     ClusterRemoved = "cluster-removed",
+    /// A cluster was drained, or joined drained.
+    ClusterDrained = "cluster-drained",
+    /// A cluster's drain was replaced by another.
+    DrainChanged = "drain-changed",
+    /// An administrator or an Admission ended a cluster's drain.
+    ClusterUndrained = "cluster-undrained",
+    /// A drain reached the end of its duration.
+    DrainExpired = "drain-expired",
     /// An agent connected to the servers.
     AgentConnected = "agent-connected",
     /// An agent's connection ended.
@@ -126,8 +136,10 @@ kinds! {
     EgressPolicyChanged = "egress-policy-changed",
     /// An EgressPolicy was removed.
     EgressPolicyRemoved = "egress-policy-removed",
-    /// The right to send a service's routes and policies moved to another cluster.
+    /// Another cluster became the owner of a service, whose routes and policies are in force.
     RouteOwnerChanged = "route-owner-changed",
+    /// The AccessPolicy that a service requires was set, changed or removed.
+    RequiredPolicyChanged = "required-policy-changed",
     /// Endpoints were added, removed or changed.
     EndpointsChanged = "endpoints-changed",
     /// A cluster's gateways or their readiness changed.
@@ -154,7 +166,7 @@ impl Kind {
     ];
 
     /// The kinds with which a command changes a service's configuration. A change of endpoints is more often a symptom than a cause.
-    pub const SERVICE_CONFIGURATION: [Kind; 7] = [
+    pub const SERVICE_CONFIGURATION: [Kind; 8] = [
         Kind::ExportAdded,
         Kind::ExportChanged,
         Kind::ExportRemoved,
@@ -162,6 +174,7 @@ impl Kind {
         Kind::RouteChanged,
         Kind::RouteRemoved,
         Kind::RouteOwnerChanged,
+        Kind::RequiredPolicyChanged,
     ];
 }
 
@@ -225,16 +238,16 @@ pub fn describe_command(
     let mut described = CommandChanges::default();
     members::describe_action(&mut described, before, &command.action, after);
     for (cluster, facts) in &events.clusters {
-        clusters::describe_cluster(&mut described, before, after, *cluster, facts);
+        clusters::describe_cluster(&mut described, (before, after), &command.action, *cluster, facts);
     }
     clusters::lanes(&mut described, before, after, events);
     for ((service, cluster), event) in &events.shards {
         catalog::describe_shard(&mut described, (before, after), service, *cluster, *event);
         if event.export {
             routing::describe_objects(&mut described, (before, after), service, *cluster);
-            routing::describe_owner(&mut described, (before, after), service);
         }
     }
+    ownership::describe_services(&mut described, (before, after), &command.action, events);
     described.standings_to_recheck = withdrawals::standings_to_recheck(before, after, events);
     if !described.is_empty() {
         described.by = author(command, after, events);

@@ -75,7 +75,11 @@ pub(super) fn describe_shard(
             described.push(Kind::ExportRemoved, subject(), format!("{cluster} no longer exports {service}"));
         }
         (Some(then), Some(now)) => {
-            let differences = if event.export { differences(&then.export, &now.export) } else { Vec::new() };
+            let mut differences =
+                if event.export { differences(&then.export, &now.export) } else { Vec::new() };
+            if event.export {
+                differences.extend(policy_difference((before, after), service, id));
+            }
             if !differences.is_empty() {
                 let what = format!("{cluster} changed its export of {service}: {}", differences.join("; "));
                 described.push(Kind::ExportChanged, subject(), what);
@@ -128,6 +132,27 @@ fn importers(export: &Export) -> String {
         None => "every cluster may import it".to_owned(),
         Some(names) if names.is_empty() => "no other cluster may import it".to_owned(),
         Some(names) => format!("only {} may import it", truncated_list(names)),
+    }
+}
+
+/// Says that an export began or ceased to lack a required AccessPolicy.
+fn policy_difference(
+    (before, after): (&State, &State),
+    service: &ServiceKey,
+    id: ClusterId,
+) -> Option<String> {
+    let missing = |state: &State| {
+        let protection = &state.exporter(service, id)?.spec.protection;
+        Some(protection.missing_policy(state.service_config(service).required_policy()).map(str::to_owned))
+    };
+    match (missing(before).flatten(), missing(after)?) {
+        (None, Some(policy)) => {
+            Some(format!("it lacks the required AccessPolicy {policy}, and gets no calls"))
+        }
+        (Some(policy), None) => {
+            Some(format!("it gets calls again, which the missing AccessPolicy {policy} prevented"))
+        }
+        _ => None,
     }
 }
 

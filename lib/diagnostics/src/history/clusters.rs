@@ -1,7 +1,8 @@
-//! History entries for clusters: membership, lease, locality, gateways, roots, namespaces and lanes.
+//! History entries for clusters: membership, lease, drain, locality, gateways, roots, namespaces and lanes.
 
-use super::{CommandChanges, Kind, truncated_list};
+use super::{CommandChanges, Kind, drain, truncated_list};
 use sealane_core::apply::events::{ClusterFact, StateEvents};
+use sealane_core::command::Action;
 use sealane_core::identity::ClusterId;
 use sealane_core::model::endpoint::Gateway;
 use sealane_core::name::{ClusterName, Namespace};
@@ -10,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn describe_cluster(
     described: &mut CommandChanges,
-    before: &State,
-    after: &State,
+    (before, after): (&State, &State),
+    action: &Action,
     id: ClusterId,
     facts: &BTreeSet<ClusterFact>,
 ) {
@@ -19,6 +20,10 @@ pub(super) fn describe_cluster(
         (None, Some(cluster)) => {
             let name = &cluster.name;
             described.push_cluster(Kind::ClusterJoined, name, format!("cluster {name} joined"));
+            if cluster.drain.is_some() {
+                let what = format!("cluster {name} joined drained, and stays so until it is undrained");
+                described.push_cluster(Kind::ClusterDrained, name, what);
+            }
         }
         (Some(cluster), None) => {
             let name = &cluster.name;
@@ -26,7 +31,7 @@ pub(super) fn describe_cluster(
         }
         (Some(then), Some(now)) => {
             for fact in facts {
-                if let Some((kind, what)) = changed(*fact, then, now) {
+                if let Some((kind, what)) = changed(*fact, action, then, now) {
                     described.push_cluster(kind, &now.name, what);
                 }
             }
@@ -35,7 +40,7 @@ pub(super) fn describe_cluster(
     }
 }
 
-fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, String)> {
+fn changed(fact: ClusterFact, action: &Action, then: &Cluster, now: &Cluster) -> Option<(Kind, String)> {
     let name = &now.name;
     match fact {
         ClusterFact::Lease => match (then.lease, now.lease) {
@@ -48,6 +53,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             // A cluster's first live lease needs no history entry: the entry `AgentConnected` covers it.
             _ => None,
         },
+        ClusterFact::Drain => drain::changed(action, then, now),
         ClusterFact::Gateways if then.gateways != now.gateways => {
             Some((Kind::GatewaysChanged, gateways(name, &now.gateways)))
         }

@@ -5,7 +5,6 @@
 
 use super::{CommandChanges, HistoryChange, Kind, truncated_list};
 use crate::problem::AffectedObject;
-use sealane_core::compute::RoutingOwnerChange;
 use sealane_core::identity::ClusterId;
 use sealane_core::model::routing::FederatedObject;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -49,9 +48,14 @@ pub struct ObjectChangeText<'a> {
 }
 
 impl ObjectChangeText<'_> {
-    /// Builds the entry. `state` says whether another cluster's federation-wide objects win.
+    /// Builds the entry for an agent's report. `state` names the service's owner, but may not have this version of the object yet.
     #[must_use]
     pub fn to_change(&self, state: &State) -> HistoryChange {
+        self.describe(state, None)
+    }
+
+    /// `is_in_force` is `None` if it is unknown whether this version of the object is in force.
+    fn describe(&self, state: &State, is_in_force: Option<bool>) -> HistoryChange {
         let ObjectChangeText { cluster, action, kind, name, services, details, is_federated } = *self;
         let (verb, of_route, of_access_policy, of_egress_policy) = match action {
             ObjectAction::Added => {
@@ -79,10 +83,12 @@ impl ObjectChangeText<'_> {
             && let Some(owner) =
                 state.service_config(service).owner.filter(|owner| owner.cluster.name != *cluster)
         {
-            message.push_str(&format!(
-                "; it has no effect, because {} has the oldest export",
-                owner.cluster.name
-            ));
+            let owner = &owner.cluster.name;
+            message.push_str(&match is_in_force {
+                Some(true) => format!("; it is an equal copy, and {owner} is the owner"),
+                Some(false) => format!("; it has no effect, because {owner} is the owner"),
+                None => format!("; {owner} is the owner, so it counts only if it is an equal copy"),
+            });
         }
         let subject = match services {
             [service] => AffectedObject::Service(service.clone(), Some(cluster.clone())),
@@ -118,6 +124,7 @@ pub(super) fn describe_objects(
     for key @ (kind, name) in entries.by_ref().take(MAX_ENTRIES_PER_EXPORT) {
         let spec =
             |object: &&FederatedObject| serde_json::from_str::<Value>(&object.spec).unwrap_or_default();
+        let is_in_force = new.get(key).map(|object| after.service_config(service).includes(object));
         let (old, new) = (old.get(key).map(spec), new.get(key).map(spec));
         let text = ObjectChangeText {
             cluster,
@@ -132,7 +139,7 @@ pub(super) fn describe_objects(
             details: &describe_difference(old.as_ref(), new.as_ref()),
             is_federated: true,
         };
-        described.changes.push(text.to_change(after));
+        described.changes.push(text.describe(after, is_in_force));
     }
     let more = entries.count();
     if more > 0 {
@@ -140,26 +147,6 @@ pub(super) fn describe_objects(
         described.push(
             Kind::RouteChanged,
             AffectedObject::Service(service.clone(), Some(cluster.clone())),
-            message,
-        );
-    }
-}
-
-/// Describes a move of the right to send a service's routes.
-pub(super) fn describe_owner(
-    described: &mut CommandChanges,
-    (before, after): (&State, &State),
-    service: &ServiceKey,
-) {
-    if let Some(RoutingOwnerChange { before, after, .. }) =
-        RoutingOwnerChange::between(before, after, service)
-    {
-        let message = format!(
-            "{after} now has the oldest export of {service}, so its routes and policies replace those of {before}"
-        );
-        described.push(
-            Kind::RouteOwnerChanged,
-            AffectedObject::Service(service.clone(), Some(after)),
             message,
         );
     }

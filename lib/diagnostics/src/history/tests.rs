@@ -1,12 +1,13 @@
 use super::{CommandChanges, Kind, WithdrawnClusters, describe_command};
 use proptest::prelude::*;
-use sealane_core::command::{Action, AdminAction, CatalogChange, Command, admin_key};
+use sealane_core::command::{Action, AddCluster, AdminAction, CatalogChange, Command, admin_key};
 use sealane_core::identity::Principal;
+use sealane_core::model::drain::DrainSpec;
 use sealane_core::model::service::{ExportSpec, IpFamily};
 use sealane_core::state::{LaneVerdict, UserCertificate, UserId, UserRole};
 use sealane_core::testing::histories::{HistoryStep, steps};
 use sealane_core::testing::{
-    TestFederation, admin, endpoint, federated, gateway, http, interest, lanes, name, port, put,
+    TestFederation, added, admin, endpoint, federated, gateway, http, interest, lanes, name, port, put,
     put_endpoints, routed, scope, spec,
 };
 use sealane_core::time::Millis;
@@ -93,8 +94,8 @@ fn route_changes_are_recorded_with_old_and_new_values() {
     assert_eq!(
         write("west", canary("3s")),
         [
-            "[route-added] west added HTTPRoute shop/canary for shop/cart: rules[0]: {timeouts: {request: 3s}}; it has no effect, because east has the \
-          oldest export"
+            "[route-added] west added HTTPRoute shop/canary for shop/cart: rules[0]: {timeouts: {request: 3s}}; it has no effect, because east is the \
+          owner"
         ]
     );
     assert_eq!(
@@ -102,13 +103,112 @@ fn route_changes_are_recorded_with_old_and_new_values() {
         [
             "[export-removed] east no longer exports shop/cart",
             "[route-removed] east removed HTTPRoute shop/canary for shop/cart: rules[0]: {timeouts: {request: 2s}}",
-            "[route-owner-changed] west now has the oldest export of shop/cart, so its routes and policies replace those \
-             of east",
+            "[route-owner-changed] west is now the owner of shop/cart, instead of east; routes and policies in force: \
+             1 removed, 1 added",
         ]
     );
     let many = (0..30).map(|n| federated("HTTPRoute", &n.to_string(), "v1 1")).collect();
     let entries = write("west", put("shop/cart", routed(many)));
     assert_eq!(entries[20..], ["[route-changed] west changed 11 more routes or policies for shop/cart"]);
+}
+
+fn by_admin(world: &mut TestFederation, action: AdminAction) -> Vec<String> {
+    let key = world.admin_key();
+    lines(&world.run_described(admin(), Action::Admin { key, action }))
+}
+
+#[test]
+fn a_drain_is_recorded_from_its_start_to_its_end() {
+    let mut world = TestFederation::of(&["east", "west"]);
+    let drain = |spec| AdminAction::Drain { name: name("west"), spec };
+    assert_eq!(
+        by_admin(&mut world, drain(DrainSpec { reason: "upgrade".to_owned(), ..DrainSpec::default() })),
+        [
+            "ada [cluster-drained] cluster west: cluster west was drained: 0% of its traffic stays, until it is undrained; \
+          reason: \"upgrade\""
+        ]
+    );
+    let timed =
+        DrainSpec { keep_percent: 10, duration_ms: Some(5_000), gateways: true, ..DrainSpec::default() };
+    assert_eq!(
+        by_admin(&mut world, drain(timed)),
+        [
+            "ada [drain-changed] cluster west: the drain of west was replaced: 10% of its traffic stays, for 5 s; its Gateways \
+          fail their health check"
+        ]
+    );
+    world.at += 5_000;
+    let expire = Action::ExpireDrain { cluster: world.id("west") };
+    assert_eq!(
+        lines(&world.run_described(None, expire)),
+        ["the servers [drain-expired] cluster west: the drain of west expired, and calls return to it"]
+    );
+    world.drain("west", 0);
+    let undrain = || AdminAction::Undrain { name: name("west") };
+    assert_eq!(
+        by_admin(&mut world, undrain()),
+        ["ada [cluster-undrained] cluster west: cluster west was undrained, and calls return to it"]
+    );
+    assert_eq!(by_admin(&mut world, undrain()), [""; 0]);
+}
+
+#[test]
+fn a_cluster_that_joins_drained_is_recorded_as_drained() {
+    let mut world = TestFederation::of(&["east"]);
+    world.admin(AdminAction::AddCluster(AddCluster { drained: true, ..added("west") }));
+    let join = Action::JoinByIssuer {
+        proof: world.proof("west", [9; 32]),
+        key: [1; 32],
+        not_after: Millis(1 << 40),
+    };
+    let kinds: Vec<Kind> = world.run_described(None, join).changes.iter().map(|change| change.kind).collect();
+    assert_eq!(kinds, [Kind::ClusterJoined, Kind::ClusterDrained]);
+}
+
+#[test]
+fn an_equal_copy_and_a_transfer_change_no_route() {
+    let mut world = TestFederation::of(&["east", "west"]);
+    let cart = || vec![put("shop/cart", routed(vec![federated("HTTPRoute", "canary", "v1 1")]))];
+    world.put("east", cart());
+    let copied = lines(&world.write_described("west", cart()));
+    assert!(copied[1].ends_with("; it is an equal copy, and east is the owner"), "{copied:?}");
+    let services = ["shop/cart".parse().unwrap()].into();
+    assert_eq!(
+        by_admin(&mut world, AdminAction::TransferOwnership { services, to: name("west") }),
+        [
+            "ada [route-owner-changed] service shop/cart in west: the ownership of shop/cart was transferred from east to west; \
+          the same routes and policies stay in force"
+        ]
+    );
+}
+
+#[test]
+fn a_required_policy_and_its_absence_are_recorded() {
+    let mut world = TestFederation::of(&["east"]);
+    world.put("east", vec![put("shop/cart", http())]);
+    let mut write = |required: Option<&str>, enforced: &[&str]| {
+        let mut spec = spec(vec![port("http", 80)]);
+        spec.protection.required_policy = required.map(str::to_owned);
+        spec.protection.enforced_policies = enforced.iter().map(|&policy| policy.to_owned()).collect();
+        let changes = world
+            .write_described("east", vec![put("shop/cart", sealane_core::testing::export(spec))])
+            .changes;
+        changes.iter().map(|change| format!("[{}] {}", change.kind, change.message)).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        write(Some("deny"), &["deny"]),
+        ["[required-policy-changed] shop/cart now requires the AccessPolicy deny of every exporter"]
+    );
+    assert_eq!(
+        write(Some("deny"), &[]),
+        [
+            "[export-changed] east changed its export of shop/cart: it lacks the required AccessPolicy deny, and gets no calls"
+        ]
+    );
+    assert_eq!(
+        write(None, &[])[1..],
+        ["[required-policy-changed] shop/cart no longer requires the AccessPolicy deny"]
+    );
 }
 
 #[test]
