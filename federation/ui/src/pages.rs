@@ -4,6 +4,7 @@ pub(crate) mod cluster;
 pub(crate) mod clusters;
 pub(crate) mod config_objects;
 mod connections;
+mod drain;
 mod egress;
 mod foreign;
 pub(crate) mod graph;

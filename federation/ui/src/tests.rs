@@ -101,7 +101,8 @@ fn traffic_of(name: &str) -> Traffic {
 #[test]
 fn cluster_pages_escape_user_input() {
     let evil = hostile_name();
-    let lane = json!({"lanes": [{"to": evil, "verdict": "down", "since": evil, "rtt_us": 5}]});
+    let lane = json!({"lanes": [{"to": evil, "verdict": "down", "since": evil, "rtt_us": 5}], "identities": [evil],
+        "drain": {"keep_percent": 0, "since": evil, "until": evil, "by": evil, "reason": evil, "gateways": true}});
     let cluster = cluster_named(&evil, &evil, &lane);
     let clusters: Clusters = answer(&fresh(json!({"clusters": [cluster], "added": []})));
     let server = json!({"id": 1, "address": evil, "status_address": null, "role": "leader", "voter": true, "matched": null,
@@ -127,6 +128,24 @@ fn cluster_pages_escape_user_input() {
     let trust: Trust = answer(&fresh(json!({"trust_domain": evil, "roots": [root], "servers": [],
         "clusters": [{"cluster": evil, "trust_domain": evil, "sequence": 1, "roots": [root], "agent_not_after": evil}]})));
     assert_escaped("trust", trust::render(&trust, NOW));
+}
+
+#[test]
+fn a_drained_cluster_is_marked_on_the_map_and_in_the_table() {
+    let drain = json!({"drain": {"keep_percent": 0, "since": AT, "by": "ada", "reason": "upgrade", "gateways": false}});
+    let all = [cluster_named("east", "eu", &json!({})), cluster_named("west", "eu", &drain)];
+    let answers = clusters::ClustersPageData {
+        clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
+        traffic: Err(refusal()),
+        problems: Err(refusal()),
+        servers: Err(refusal()),
+    };
+    let html = clusters::render(&answers, &asked(&json!({"q": "drained"}))).into_string();
+    for expected in
+        ["west (drained)", "mark notice\">drained<", "was drained by ada", "<q>upgrade</q>", "1 cluster of 2"]
+    {
+        assert!(html.contains(expected), "{expected} is missing in {html}");
+    }
 }
 
 #[test]

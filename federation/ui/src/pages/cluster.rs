@@ -1,6 +1,6 @@
 //! The page of one cluster: its problems, agent, connectivity and traffic.
 
-use super::{clusters, connections, problems};
+use super::{clusters, connections, drain, problems};
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{
     HealthLevel, ago, cluster, comma_separated, command, count, format_latency, instant, percent_encode,
@@ -68,6 +68,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
                 (instant(since, now))
             }
         }
+        (drain::notes([it], now))
         section aria-labelledby="wrong" {
             h2 #wrong { "Problems" }
             (problems::for_subject(&answers.problems, |problem| problems::is_in(&problem.subject, name), now))
@@ -113,6 +114,7 @@ fn agent(it: &Cluster, now: Millis) -> Markup {
                     dd { "a second agent with the same identity, " (refused.instance) ", " (instant(&refused.at, now)) }
                 }
                 dt { "Trust domain" } dd { (it.trust_domain) }
+                dt { "Identity grant" } dd { (it.identities.join(", ")) }
                 dt { "Network" } dd { (it.network) }
                 dt { "Locality" }
                 dd { (it.locality.region.as_deref().unwrap_or("no region")) @if let Some(zone) = &it.locality.zone { ", " (zone) } }

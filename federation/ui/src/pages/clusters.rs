@@ -2,7 +2,7 @@
 
 pub(crate) mod topology_map;
 
-use super::{connections, problems};
+use super::{connections, drain, problems};
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{HealthLevel, ago, cluster, count, status_badge, trimmed_param, unavailable_note};
 use crate::health::severity_level;
@@ -12,6 +12,7 @@ use maud::{Markup, html};
 use sealane_api::{
     Cluster, Clusters, LaneVerdict, Pair, Problem, Problems, Server, ServerRole, Servers, Standing, Traffic,
 };
+use sealane_trust::clock;
 use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,12 +118,20 @@ impl<'a> ClusterRow<'a> {
             0 => String::new(),
             broken => format!(", {} down", count(broken, "lane")),
         };
-        format!("{}, {}{lanes}", standing_label(self.cluster.standing), count(self.problems, "problem"))
+        let drain =
+            self.cluster.drain.as_ref().map(|drain| format!(", {}", drain.label())).unwrap_or_default();
+        format!(
+            "{}{drain}, {}{lanes}",
+            standing_label(self.cluster.standing),
+            count(self.problems, "problem")
+        )
     }
 
     fn matches_filter(&self, text: &str, region: &str) -> bool {
         let zone = self.cluster.locality.zone.as_deref().unwrap_or_default();
-        let fields = [self.cluster.name.as_str(), self.region(), zone, standing_label(self.cluster.standing)];
+        let drained = if self.cluster.drain.is_some() { "drained" } else { "" };
+        let fields =
+            [self.cluster.name.as_str(), self.region(), zone, standing_label(self.cluster.standing), drained];
         let is_there =
             region.is_empty() || region == self.region() || (region == "-" && self.region().is_empty());
         is_there && fields.iter().any(|field| field.to_lowercase().contains(text))
@@ -160,6 +169,7 @@ pub(crate) fn render(answers: &ClustersPageData, params: &ClustersPageParams) ->
     let rows: Vec<ClusterRow<'_>> = all.into_iter().filter(|row| row.matches_filter(&text, region)).collect();
     html! {
         @if let Err(refusal) = &answers.problems { (unavailable_note("Problems", refusal)) }
+        (drain::notes(rows.iter().map(|row| row.cluster), clock::now()))
         section aria-labelledby="map" {
             h2 #map { "Map" }
             (filter(params, &regions))
@@ -231,7 +241,7 @@ fn cluster_row(row: &ClusterRow<'_>) -> Markup {
     html! {
         tr {
             th scope="row" { (cluster(&it.name)) }
-            td { (status_badge(standing_health(it.standing), standing_label(it.standing))) }
+            td { (status_badge(standing_health(it.standing), standing_label(it.standing))) (drain::badge(it.drain.as_ref())) }
             td { @if row.problems > 0 { (status_badge(row.health, &row.problems.to_string())) } @else { "–" } }
             td { @if row.lanes_down > 0 { (status_badge(HealthLevel::Bad, &row.lanes_down.to_string())) } @else { "–" } }
             td { (row.region()) }

@@ -1,7 +1,7 @@
 //! The first page: the problems, beside the requests of the services that fail or are busiest.
 
 use super::services::row::ServiceRow;
-use super::{problems, requests};
+use super::{drain, problems, requests};
 use crate::api_client::{PageApiClient, PageError};
 use crate::chart::{TimeRange, Timeline};
 use crate::components::{HealthLevel, TableHead, count, panel, service_path, tile, unavailable_note};
@@ -55,6 +55,7 @@ pub(crate) async fn page(client: PageApiClient, RawQuery(query): RawQuery) -> Re
     let content = html! {
         dl.tiles { (health_tiles(&problems, &rows, &clusters.clusters)) (requests::tiles(&totals)) }
         @if clusters.clusters.is_empty() { (super::clusters::join_hint()) }
+        (drain::notes(&clusters.clusters, now))
         div class=[(!problems.problems.is_empty()).then_some("columns overview")] {
             (panel("problems", "Problems", top_problems(&problems, now)))
             (panel("traffic", "Traffic", traffic))

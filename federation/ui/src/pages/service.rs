@@ -1,5 +1,6 @@
 //! The page of one service, exported or not: its problems, requests, routing, configuration and recent changes.
 
+mod exports;
 mod routing;
 mod traffic;
 
@@ -8,8 +9,7 @@ use super::{connections, history, problems, requests, services};
 use crate::api_client::{PageApiClient, PageError};
 use crate::chart::{TimeRange, Timeline};
 use crate::components::{
-    HealthLevel, TableHead, cluster, comma_separated, command, panel, percent_encode, query, service_url,
-    status_badge, trimmed_param, unavailable_note,
+    command, panel, percent_encode, query, service_url, trimmed_param, unavailable_note,
 };
 use crate::health::{self, RequestTotals, ServiceHealth};
 use crate::layout::{HtmlPage, NavSection};
@@ -170,7 +170,7 @@ impl ServicePage {
                 Err(error) => { (unavailable_note("Changes", error)) }
             }
             .columns {
-                @if let Some(it) = exported { (panel("exports", "Exports", exports(it))) }
+                @if let Some(it) = exported { (panel("exports", "Exports", exports::render(it, now))) }
                 @match &self.connections {
                     Ok(found) => { (connections::section(&found.pairs)) }
                     Err(error) if error.status == StatusCode::NOT_FOUND => {}
@@ -231,33 +231,4 @@ fn ports(it: &Service) -> String {
     };
     let ports: Vec<String> = it.ports.iter().map(port).collect();
     if ports.is_empty() { "none".to_owned() } else { ports.join(", ") }
-}
-
-fn exports(it: &Service) -> Markup {
-    let head = TableHead {
-        caption: "Exporting clusters, oldest export first",
-        text: &["Cluster", "State"],
-        numbers: &["Ready endpoints", "Changed at revision"],
-    };
-    let rows = it.exports.iter().map(|export| html! {
-        th scope="row" { (cluster(&export.cluster)) }
-        td {
-            @match (export.valid, export.ready) {
-                (false, _) => { (status_badge(HealthLevel::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
-                (true, 0) => { (status_badge(HealthLevel::Bad, "no endpoint is ready")) }
-                (true, _) => { (status_badge(HealthLevel::Good, "ready")) }
-            }
-        }
-        td.number { (export.ready) " of " (export.endpoints) }
-        td.number { (export.changed) }
-    });
-    html! {
-        @for conflict in &it.conflicts { p.note { strong { (conflict.reason) } ": " (conflict.message) } }
-        (head.with_rows(rows))
-        p {
-            "Imported by: "
-            @if it.importers.is_empty() { "no cluster" }
-            (comma_separated(it.importers.iter().map(|importer| cluster(importer))))
-        }
-    }
 }

@@ -24,6 +24,8 @@ pub(crate) struct MapNode {
     health: HealthLevel,
     /// A short status text for this node (a cluster or region) on the topology map.
     note: String,
+    /// Whether all the node's clusters are drained.
+    is_drained: bool,
 }
 
 /// The probe results and traffic between two map nodes, summed over both directions.
@@ -98,7 +100,7 @@ impl ClusterMap {
                             title { (node.name) ": " (node.note) }
                             circle class=(node.health.class()) cx=(x) cy=(y) r="18" {}
                             text.sign x=(x) y=(y + 6.0) { (node.health.sign()) }
-                            text x=(x) y=(y + 36.0) { (truncate_label(&node.name)) }
+                            text x=(x) y=(y + 36.0) { (truncate_label(&node.name)) @if node.is_drained { " (drained)" } }
                         }
                     }
                 }
@@ -120,6 +122,7 @@ fn cluster_node(row: &ClusterRow<'_>) -> MapNode {
         name,
         health: row.health,
         note: row.note(),
+        is_drained: row.cluster.drain.is_some(),
     }
 }
 
@@ -128,7 +131,10 @@ fn region_node(region: &str, rows: &[&ClusterRow<'_>]) -> MapNode {
     let health = rows.iter().map(|row| row.health).min().unwrap_or(HealthLevel::Good);
     let name = if region.is_empty() { "no region" } else { region }.to_owned();
     let url = format!("/ui/clusters?region={}", percent_encode(if region.is_empty() { "-" } else { region }));
-    MapNode { name, url, health, note: format!("{}, {ill} unhealthy", count(rows.len(), "cluster")) }
+    let drained = rows.iter().filter(|row| row.cluster.drain.is_some()).count();
+    let mut note = format!("{}, {ill} unhealthy", count(rows.len(), "cluster"));
+    note.extend((drained > 0).then(|| format!(", {drained} drained")));
+    MapNode { name, url, health, note, is_drained: drained == rows.len() }
 }
 
 fn edges(
