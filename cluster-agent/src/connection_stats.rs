@@ -8,6 +8,7 @@ mod callers;
 mod dependencies;
 mod faults;
 mod observed_calls;
+mod open_connections;
 mod reporting_proxy;
 mod requests;
 mod summary;
@@ -51,6 +52,8 @@ use undeclared_http::UndeclaredHttpPorts;
 
 /// How often a summary is sent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
+/// How often it is sent while calls to a drained cluster remain, so that `sealane cluster drain --wait` sees their end soon.
+const DRAIN_SUMMARY_INTERVAL: Duration = Duration::from_secs(3);
 /// How soon a summary is sent after a new connection failure. Manifest errors are reported with the same delay, because a
 /// half-written file has transient errors.
 const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
@@ -391,6 +394,16 @@ impl SummarySchedule {
         self.times = Some((now, now + SUMMARY_INTERVAL));
         self.urgent_changes.mark_unchanged();
         self.sync_state.mark_unchanged();
+    }
+
+    /// Makes the next summary due sooner, if the one that was just sent has calls to a drained cluster.
+    pub(crate) fn follow_drains(&mut self, sent: &ClusterHealthSummary, cached_view: &CachedView) {
+        let mut keys = sent.open_connections.iter().flat_map(|open| open.entries.keys());
+        let is_drained = |cluster| cached_view.peer(cluster).is_some_and(|peer| peer.drain.is_some());
+        let has_calls = keys.any(|key| key.side == ConnectionSide::Calling && is_drained(&key.cluster));
+        if let Some((last, next)) = self.times.as_mut().filter(|_| has_calls) {
+            *next = *last + DRAIN_SUMMARY_INTERVAL;
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use std::fmt;
 /// service.
 const REQUIRED_PERMISSIONS: &[(&str, Permission)] = &[
     ("clusters", Permission::Read),
+    ("connections", Permission::Read),
     ("events", Permission::Read),
     ("explain", Permission::Read),
     ("history", Permission::Read),

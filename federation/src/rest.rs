@@ -11,6 +11,7 @@ mod backup;
 mod callers;
 mod cluster;
 mod config_objects;
+mod connections;
 mod egress;
 mod etag;
 mod events;
@@ -92,6 +93,7 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/history", get(history::history))
         .route("/what-if", get(what_if::down).post(what_if::suppose))
         .route("/traffic", get(traffic::traffic))
+        .route("/connections", get(connections::connections))
         .route("/requests", get(requests::requests))
         .route("/requests/{namespace}/{name}", get(requests::service_requests))
         .route("/tap", get(tap::tap).layer(Extension(tap::TapPermits::default())))

@@ -179,6 +179,19 @@ impl StatusClient {
         }
     }
 
+    /// GET /api/v1/connections with a query such as `by=service&to_cluster=west`; `None` from servers too old to have it.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or the query names an unknown cluster.
+    pub async fn connections(&self, query: &str) -> Result<Option<sealane_api::connections::Connections>> {
+        self.get(&format!("connections?{query}")).await.map(Some).or_else(|error| {
+            match error.downcast_ref() {
+                Some(CommandFailure::NotFound(message)) if message.starts_with("path not found") => Ok(None),
+                _ => Err(error),
+            }
+        })
+    }
+
     /// GET /api/v1/clusters.
     ///
     /// # Errors

@@ -153,6 +153,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         requests: RequestSummary { routing_objects, ..requests },
         connection_dependencies: window.dependencies.summary(now),
         outside: Some(outside),
+        open_connections: Some(window.open_connections(now)),
         agent_errors,
         agent_disks,
         foreign,

@@ -4,8 +4,10 @@
 use super::buckets::WindowBuckets;
 use super::dependencies::DependencyWindow;
 use super::faults::{FaultHistory, FaultTracker};
+use super::open_connections::OpenConnectionGauges;
 use super::requests::RequestWindow;
 use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_core::diagnostics::open_connections::OpenConnections;
 use sealane_core::diagnostics::summary::{
     ProxyFault, ProxyFaultKind, ProxyRole, ProxyStatsReport, ProxySummary, RecentFailures, TrafficTally,
     truncate_text,
@@ -31,6 +33,7 @@ pub struct StatsWindow {
     pub(super) requests: RequestWindow,
     pub(super) faults: FaultTracker,
     pub(super) dependencies: DependencyWindow,
+    open_connections: OpenConnectionGauges,
     /// The version and certificate expiry that each proxy reported.
     reported: BTreeMap<u64, (String, Millis)>,
     /// The pod of each proxy that does not report its pod, by connection ID.
@@ -59,6 +62,7 @@ impl StatsWindow {
         self.reported.remove(&proxy);
         self.pods.remove(&proxy);
         self.requests.disconnected(proxy);
+        self.open_connections.disconnected(proxy);
         self.faults.disconnected(proxy, now);
         let tracked = self.proxies.remove(&proxy);
         self.mark_lost(tracked, now);
@@ -96,6 +100,7 @@ impl StatsWindow {
     pub fn record(&mut self, proxy: u64, stats: &ProxyStatsReport, now: u64) -> bool {
         self.reported.insert(proxy, (truncate_text(&stats.version), stats.not_after));
         self.buckets.record(now, |tally| stats.traffic.iter().for_each(|traffic| tally.add(traffic)));
+        self.open_connections.record(proxy, stats, now);
         let mut is_new = self.requests.record(proxy, &stats.requests, now);
         is_new |= self.faults.record_refusals(proxy, stats, now);
         for failure in &stats.failures {
@@ -136,6 +141,11 @@ impl StatsWindow {
             new_gateways -= usize::from(is_replaced);
             is_lost && !is_replaced && !is_pod_deleted(&tracked.status)
         });
+    }
+
+    /// The connections that are open now, and the latest requests.
+    pub(super) fn open_connections(&self, now: u64) -> OpenConnections {
+        self.open_connections.summary(self.proxies.keys().copied(), now)
     }
 
     /// The connection counters of the last minute.

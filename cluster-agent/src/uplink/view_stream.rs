@@ -4,7 +4,7 @@ use super::CatalogStreamState;
 use super::UplinkError;
 use super::service_problems::ServiceErrorReceivers;
 use super::view_persist::ViewDiskStatus;
-use crate::connection_stats::SummarySources;
+use crate::connection_stats::{SummarySchedule, SummarySources};
 use crate::uplink::diagnostics::QueryHandler;
 use sealane_agent_identity::federation_client::FederationClient;
 use sealane_agent_identity::removal::RemovalSignal;
@@ -224,8 +224,7 @@ impl ViewWatchLoop {
                 () = sleep_until(next), if ack_pending => None,
                 error = &mut forwarding => return Err(error),
                 () = schedule.due(), if hello::has_feature(&server, hello::FEATURE_SUMMARIES) => {
-                    schedule.mark_sent();
-                    self.send_summary(&sender, &server, term.is_some());
+                    self.send_summary(&sender, &server, &mut schedule, term.is_some());
                     continue;
                 }
             };
@@ -283,15 +282,23 @@ impl ViewWatchLoop {
     }
 
     /// Sends the summary of proxy stats. If the queue is full it is dropped, and the next one replaces it.
-    fn send_summary(&self, sender: &mpsc::Sender<wire::WatchRequest>, server: &wire::Hello, is_leader: bool) {
+    fn send_summary(
+        &self,
+        sender: &mpsc::Sender<wire::WatchRequest>,
+        server: &wire::Hello,
+        schedule: &mut SummarySchedule,
+        is_leader: bool,
+    ) {
+        schedule.mark_sent();
         let cached_view = self.cached_view.borrow().clone();
         let session_error =
             self.catalog_stream.borrow().lasting_error(SESSION_ERROR_DELAY_MS).map(str::to_owned);
         let mut summary = self.summaries.summary(&cached_view, is_leader, session_error.as_deref());
+        schedule.follow_drains(&summary, &cached_view);
         // An older server would refuse the whole summary as too large.
         if !hello::has_feature(server, hello::FEATURE_REQUESTS) {
             summary.requests = Default::default();
-            summary.recent_requests = None;
+            (summary.recent_requests, summary.open_connections) = (None, None);
             summary.connection_dependencies.clear();
         }
         if sender.try_send(wire::WatchRequest { kind: Some(Request::Summary(summary.to_wire())) }).is_err() {

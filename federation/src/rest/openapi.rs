@@ -49,6 +49,7 @@ pub(super) struct ConsistentParam {
         super::egress::explain_egress,
         super::rollout::rollout,
         traffic::traffic,
+        super::connections::connections,
         super::requests::requests,
         super::requests::service_requests,
         super::tap::tap,

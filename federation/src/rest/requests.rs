@@ -12,7 +12,7 @@ use rows::{RequestFilter, RequestRows};
 use sealane_api as api;
 use sealane_api::requests::{AttachedObject, PodRequestCount, RequestGrouping, Requests, ServiceRequests};
 use sealane_core::diagnostics::requests::flows;
-use sealane_core::name::{Namespace, ServiceKey};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::state::State;
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Deserialize;
@@ -57,17 +57,9 @@ pub(super) async fn requests(
     let service = parse("service", query.service.as_deref())?;
     let from_service = parse("from_service", query.from_service.as_deref())?;
     let namespaces = ValueFilter::<Namespace>::of("namespace", query.namespace.as_deref())?;
-    let limit = Some(query.limit.unwrap_or(DEFAULT_ROWS)).filter(|limit| (1..=MAX_ROWS).contains(limit));
-    let limit =
-        limit.ok_or_else(|| ApiErrorResponse::invalid(format!("limit: must be from 1 to {MAX_ROWS}")))?;
+    let limit = row_limit(query.limit)?;
     let collected = reading.serving.summaries.collect().await;
-    let cluster_or_mesh = |name: String| {
-        let mut meshes =
-            super::foreign::reports(&reading, &collected).filter_map(|(_, report)| report.mesh.as_ref());
-        let mesh = meshes.find(|mesh| mesh.as_str() == name).cloned();
-        mesh.map_or_else(|| find_cluster(&reading, &name).map(|cluster| cluster.name.clone()), Ok)
-    };
-    let cluster = query.cluster.map(cluster_or_mesh).transpose()?;
+    let cluster = query.cluster.map(|name| cluster_or_mesh(&reading, &collected, &name)).transpose()?;
     let unanswered = super::problems::unanswered(&collected);
     let filter = RequestFilter { service, from_service, namespaces, cluster };
     let by = query.by.unwrap_or_default();
@@ -85,6 +77,24 @@ pub(super) async fn requests(
     });
     let (((rows, more), omitted, proxy_errors, ejections, egress), freshness) = computed.await?;
     Ok(ApiJson(Requests { freshness, unanswered, rows, more, omitted, proxy_errors, ejections, egress }))
+}
+
+/// Checks the parameter `limit`.
+pub(super) fn row_limit(limit: Option<usize>) -> Result<usize, ApiErrorResponse> {
+    let limit = Some(limit.unwrap_or(DEFAULT_ROWS)).filter(|limit| (1..=MAX_ROWS).contains(limit));
+    limit.ok_or_else(|| ApiErrorResponse::invalid(format!("limit: must be from 1 to {MAX_ROWS}")))
+}
+
+/// Checks that a cluster or a foreign mesh has this name.
+pub(super) fn cluster_or_mesh(
+    reading: &ReadContext,
+    collected: &CollectedObservations,
+    name: &str,
+) -> Result<ClusterName, ApiErrorResponse> {
+    let mut meshes =
+        super::foreign::reports(reading, collected).filter_map(|(_, report)| report.mesh.as_ref());
+    let mesh = meshes.find(|mesh| mesh.as_str() == name).cloned();
+    mesh.map_or_else(|| find_cluster(reading, name).map(|cluster| cluster.name.clone()), Ok)
 }
 
 /// The last hour of one service's requests, its pods, and its routes and policies. The service need not be exported.

@@ -23,6 +23,8 @@ const DISCONNECTED_SUMMARY_TTL: Duration = Duration::from_secs(60);
 const MAX_TOTAL_BYTES: usize = 96 << 20;
 /// The approximate heap size of the service and cluster names in one entry of a summary.
 const NAME_OVERHEAD_BYTES: usize = 96;
+/// An entry of the open connections: its place in a map, and three names.
+const OPEN_CONNECTION_ENTRY_BYTES: usize = 128 + 3 * NAME_OVERHEAD_BYTES;
 
 /// One agent's connection: its cluster, and a number that no other connection to this server has.
 pub(super) type AgentConnectionKey = (ClusterId, u64);
@@ -65,6 +67,10 @@ impl SummaryStore {
         let request_weight = estimate_request_bytes(&summary.requests)
             + summary.recent_requests.as_ref().map_or(0, estimate_request_bytes)
             + summary.outside.as_ref().map_or(0, estimate_outside_bytes)
+            + summary
+                .open_connections
+                .as_ref()
+                .map_or(0, |open| open.entries.len() * OPEN_CONNECTION_ENTRY_BYTES)
             + size_of_val(&summary.connection_dependencies[..])
             + summary.connection_dependencies.len() * 2 * NAME_OVERHEAD_BYTES;
         let weight = estimate_bytes(&summary) + request_weight;
@@ -135,6 +141,7 @@ impl SummaryStore {
         let Some(stored) = largest.filter(|stored| stored.request_weight > 0) else { return false };
         let summary = Arc::make_mut(&mut stored.summary);
         (summary.recent_requests, summary.connection_dependencies) = (None, Vec::new());
+        summary.open_connections = None;
         summary.outside.iter_mut().for_each(|outside| outside.truncate(0));
         let requests = &mut summary.requests;
         let counts = requests.edges.iter().map(|(_, counts)| counts.requests);

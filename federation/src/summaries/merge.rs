@@ -6,6 +6,7 @@
 
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
+use sealane_core::diagnostics::open_connections::OpenConnections;
 use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RECENT_WINDOW_MS, RequestSummary, RequestTally};
@@ -57,7 +58,9 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     let coverage: BTreeSet<_> = coverage.collect();
     let supports_routes = pieces.iter().all(|piece| piece.summary.route_coverage.is_some());
     let outside: Option<Vec<_>> = pieces.iter().map(|piece| piece.summary.outside.as_ref()).collect();
+    let open: Option<Vec<_>> = pieces.iter().map(|piece| piece.summary.open_connections.as_ref()).collect();
     let summary = ClusterHealthSummary {
+        open_connections: open.map(OpenConnections::sum),
         config_findings: findings(&pieces),
         more_config_findings: pieces
             .iter()
@@ -292,6 +295,20 @@ mod tests {
         let one = piece(9, ClusterHealthSummary { more_proxies: 7, ..ClusterHealthSummary::default() });
         assert_eq!(merge(vec![one.clone()]), Some(one));
         assert_eq!(merge(Vec::new()), None);
+    }
+
+    #[test]
+    fn open_connections_are_known_only_if_every_replica_reports_them() {
+        let replica = |omitted: Option<u64>| {
+            let open_connections =
+                omitted.map(|omitted| OpenConnections { omitted, ..OpenConnections::default() });
+            piece(0, ClusterHealthSummary { open_connections, ..ClusterHealthSummary::default() })
+        };
+        let omitted = |other| {
+            let merged = merge(vec![replica(Some(1)), replica(other)]).unwrap();
+            merged.summary.open_connections.as_ref().map(|open| open.omitted)
+        };
+        assert_eq!([omitted(Some(2)), omitted(None)], [Some(3), None]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ pub mod access;
 pub mod agent_routes;
 pub mod ask;
 pub mod config_objects;
+pub mod connections;
 mod drain;
 pub mod egress;
 mod events;

@@ -7,6 +7,7 @@ pub mod findings;
 pub mod foreign;
 pub mod invariants;
 pub mod observed;
+pub mod open_connections;
 pub mod outside;
 pub mod report;
 pub mod requests;

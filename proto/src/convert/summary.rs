@@ -7,6 +7,9 @@ use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use prost::Message;
 use sealane_core::diagnostics::dependencies::{ConnectionDependency, MAX_CONNECTION_DEPENDENCIES};
+use sealane_core::diagnostics::open_connections::{
+    MAX_OPEN_CONNECTION_ENTRIES, OpenConnectionKey, OpenConnections, OpenCounts,
+};
 use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
@@ -85,6 +88,7 @@ impl Wire for ClusterHealthSummary {
             recent_requests: self.recent_requests.as_ref().map(Wire::to_wire),
             connection_dependencies: to_list(&self.connection_dependencies),
             outside: self.outside.as_ref().map(Wire::to_wire),
+            open_connections: self.open_connections.as_ref().map(Wire::to_wire),
             agent_errors: self.agent_errors.clone(),
             agent_disks: to_list(&self.agent_disks),
             foreign: to_list(&self.foreign),
@@ -99,6 +103,7 @@ impl Wire for ClusterHealthSummary {
         let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
         let recent_requests = optional(m.recent_requests.take(), "recent_requests")?;
         let outside = optional(m.outside.take(), "outside")?;
+        let open_connections = optional(m.open_connections.take(), "open_connections")?;
         let dependencies = std::mem::take(&mut m.connection_dependencies);
         check_max_len(&dependencies, MAX_CONNECTION_DEPENDENCIES, "connection_dependencies")?;
         check_encoded_size(&m, MAX_SUMMARY_BYTES)?;
@@ -140,6 +145,7 @@ impl Wire for ClusterHealthSummary {
             requests,
             recent_requests,
             outside,
+            open_connections,
             connection_dependencies: list(dependencies, "connection_dependencies")?,
             agent_disks: list(m.agent_disks, "agent_disks")?,
             agent_errors: m
@@ -149,6 +155,40 @@ impl Wire for ClusterHealthSummary {
                 .collect::<Result<_, _>>()?,
             route_coverage: m.route_coverage.map(|all| list(all.services, "route_coverage")).transpose()?,
         })
+    }
+}
+
+impl Wire for OpenConnections {
+    type Message = wire::OpenConnections;
+
+    fn to_wire(&self) -> wire::OpenConnections {
+        let entries = self.entries.iter().map(|(key, counts)| wire::OpenConnectionCount {
+            service: Some(key.service.to_wire()),
+            side: key.side.to_number(),
+            cluster: key.cluster.to_string(),
+            open: counts.open,
+            recent_requests: counts.recent_requests,
+        });
+        wire::OpenConnections {
+            entries: entries.collect(),
+            omitted: self.omitted,
+            unreported_proxies: self.unreported_proxies,
+        }
+    }
+
+    fn from_wire(m: wire::OpenConnections) -> Result<Self, InvalidMessage> {
+        let wire::OpenConnections { entries, omitted, unreported_proxies } = m;
+        check_max_len(&entries, MAX_OPEN_CONNECTION_ENTRIES, "entries")?;
+        let mut all = OpenConnections { omitted, unreported_proxies, ..OpenConnections::default() };
+        for entry in entries.into_iter().filter(|entry| has_side(entry.side)) {
+            let key = OpenConnectionKey {
+                service: required(entry.service, "entries.service")?,
+                side: ConnectionSide::from_number(entry.side, "entries.side")?,
+                cluster: name(&entry.cluster, "entries.cluster")?,
+            };
+            all.record(key, OpenCounts { open: entry.open, recent_requests: entry.recent_requests });
+        }
+        Ok(all)
     }
 }
 
@@ -239,12 +279,14 @@ impl Wire for ProxyStatsReport {
             version: self.version.clone(),
             requests: to_optional(&self.requests),
             limit: self.limit.clone(),
+            open_connections: self.open_connections.as_ref().map(Wire::to_wire),
             refusal: self.refusal.clone(),
         }
     }
 
     fn from_wire(mut m: wire::Experience) -> Result<Self, InvalidMessage> {
         let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
+        let open_connections = optional(m.open_connections.take(), "open_connections")?;
         check_encoded_size(&m, MAX_PROXY_STATS_BYTES)?;
         m.failures.retain(is_known);
         m.traffic.retain(|traffic| has_side(traffic.side));
@@ -257,6 +299,7 @@ impl Wire for ProxyStatsReport {
             version: text(m.version, "version")?,
             requests,
             limit: text(m.limit, "limit")?,
+            open_connections,
             refusal: text(m.refusal, "refusal")?,
         })
     }

@@ -8,6 +8,7 @@ use proptest::sample::select;
 use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
+use sealane_core::diagnostics::open_connections::{OpenConnectionKey, OpenConnections, OpenCounts};
 use sealane_core::diagnostics::outside::{
     EgressVerdict, OutsideCounts, OutsideDestination, OutsideEdge, OutsideHost, OutsideProtocol,
     OutsideTraffic,
@@ -320,6 +321,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
             )| ClusterHealthSummary {
                 recent_requests: (more_proxies % 2 == 0).then(|| requests.clone()),
                 connection_dependencies: dependencies_of(&requests),
+                open_connections: open_connections_of(&traffic),
                 outside: (more_proxies % 3 != 0).then(|| outside_of(&requests)),
                 requests,
                 agent_errors,
@@ -344,6 +346,18 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
         )
 }
 
+fn open_connections_of(traffic: &[TrafficStats]) -> Option<OpenConnections> {
+    let omitted = traffic.first()?.sent;
+    let mut all = OpenConnections { omitted, unreported_proxies: 2, ..OpenConnections::default() };
+    for stats in traffic {
+        if let Some((service, cluster)) = stats.service.clone().zip(stats.cluster.clone()) {
+            let counts = OpenCounts { open: stats.connections, recent_requests: stats.failures };
+            all.record(OpenConnectionKey { service, side: stats.side, cluster }, counts);
+        }
+    }
+    Some(all)
+}
+
 fn dependencies_of(requests: &RequestSummary) -> Vec<ConnectionDependency> {
     let edges = requests.edges.iter().cloned();
     edges
@@ -359,6 +373,7 @@ fn dependencies_of(requests: &RequestSummary) -> Vec<ConnectionDependency> {
 pub fn proxy_stats_report() -> impl Strategy<Value = ProxyStatsReport> {
     (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text(), requests(), text(), text()).prop_map(
         |(failures, traffic, not_after, version, requests, limit, refusal)| ProxyStatsReport {
+            open_connections: open_connections_of(&traffic),
             failures,
             traffic,
             not_after,

@@ -87,6 +87,7 @@ impl StatsReporter {
             requests,
             limit,
             refusal,
+            open_connections: None,
         })
     }
 }

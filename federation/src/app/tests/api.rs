@@ -155,6 +155,7 @@ async fn every_response_matches_openapi_schema() {
                 404,
             ),
             ("/api/v1/explain/{namespace}/{name}", "/api/v1/explain/shop/cart?from=east", 200),
+            ("/api/v1/connections", "/api/v1/connections?by=service&to_cluster=east", 200),
             ("/api/v1/traffic", "/api/v1/traffic", 200),
             ("/api/v1/traffic", "/api/v1/traffic?service=shop/cart&cluster=east", 200),
             ("/api/v1/traffic", "/api/v1/traffic?service=cart", 400),

@@ -10,6 +10,7 @@ pub use metrics::ConnectionMetrics;
 use super::dependencies::ConnectionDependency;
 use super::findings::ConfigFinding;
 use super::foreign::ForeignReport;
+use super::open_connections::OpenConnections;
 use super::outside::OutsideTraffic;
 use super::report::ObjectReport;
 use super::requests::RequestSummary;
@@ -53,6 +54,8 @@ pub struct ProxyStatsReport {
     pub limit: String,
     /// Whom the proxy last refused before a service was named, and why. Empty if it refused nobody.
     pub refusal: String,
+    /// The connections that are open now. `None` if the proxy is too old to report them.
+    pub open_connections: Option<OpenConnections>,
 }
 
 /// The health summary of one cluster.
@@ -94,6 +97,8 @@ pub struct ClusterHealthSummary {
     pub connection_dependencies: Vec<ConnectionDependency>,
     /// The connections of the last minute that left the cluster. `None` if the agent is too old for EgressPolicies.
     pub outside: Option<OutsideTraffic>,
+    /// The connections that are open now, and the latest requests. `None` if the agent is too old to report them.
+    pub open_connections: Option<OpenConnections>,
     /// The agent's own lasting errors.
     pub agent_errors: Vec<String>,
     /// The disk of each agent replica. Empty if the agent is too old to report it.
