@@ -605,12 +605,12 @@ mod tests {
     #[test]
     fn options_that_would_be_ignored_are_rejected() {
         let refused = |line: &str| Args::try_parse_from(line.split(' ')).unwrap_err().to_string();
-        for option in ["--exports shop", "--imports shop", "--trust-domain a.test"] {
+        for option in ["--exports shop", "--imports shop", "--identities shop", "--trust-domain a.test"] {
             let value = refused(&format!("sealane token create --server {option}"));
             assert!(value.contains("cannot be used with"), "{value}");
         }
         for command in ["token create --cluster east", "cluster add east --jwks keys"] {
-            for option in ["--exports shop,other", "--imports=shop,other"] {
+            for option in ["--exports shop,other", "--imports=shop,other", "--identities=shop,other"] {
                 let value = refused(&format!("sealane {command} {option}"));
                 assert!(value.contains("for several patterns, repeat the option"), "{value}");
             }

@@ -42,6 +42,7 @@ use sealane_client::output::{self, OutputFormat};
 /// # Errors
 /// Fails if a file is unusable, or the write is refused.
 pub async fn add_cluster(servers: ServerAccess<'_>, args: &AddArgs, format: OutputFormat) -> Result<()> {
+    cluster_add::ensure_supported(servers, args).await?;
     if let Some(context) = &args.kube_context {
         return cluster::run(servers, context, args, format).await;
     }

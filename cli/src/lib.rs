@@ -37,3 +37,4 @@ mod output_file;
 mod transcode;
 pub mod uninstall;
 pub mod validate;
+mod version_check;

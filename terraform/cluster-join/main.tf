@@ -13,6 +13,9 @@ locals {
 
   admission = merge(
     { for name, value in { issuer = var.cloud.oidc_issuer, jwks = var.jwks } : name => value if value != null },
+    # Omitted unless they are used, because older CRDs and servers refuse these fields.
+    { for name, value in { identities = var.identities } : name => value if length(value) > 0 },
+    { for name, value in { drained = var.drained } : name => value if value },
     {
       subject = "system:serviceaccount:${local.namespace}:sealane-agent"
       exports = var.exports

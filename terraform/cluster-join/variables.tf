@@ -110,6 +110,23 @@ variable "imports" {
   }
 }
 
+variable "identities" {
+  description = "The namespaces whose identities other clusters accept from this cluster, in the same form. By default all. They are fixed when the cluster joins."
+  type        = list(string)
+  default     = []
+
+  validation {
+    condition     = alltrue([for pattern in var.identities : can(regex("^[-a-z0-9*]{1,63}$", pattern))])
+    error_message = "identities are names of namespaces, or patterns such as shop-*."
+  }
+}
+
+variable "drained" {
+  description = "`true` lets the cluster join drained, so that calls go to other exporters. Changing the value later drains or undrains the cluster."
+  type        = bool
+  default     = false
+}
+
 variable "removed" {
   description = "`true` takes the cluster out of the federation: the others drop its services, and its agent cleans up. Apply this before you destroy the module. Without it, the cluster stays a member that does not answer."
   type        = bool

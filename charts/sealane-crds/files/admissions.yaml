@@ -53,7 +53,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: The tokens with which the cluster may join, and the namespaces that it may export from and import into.
+              description: The tokens with which the cluster may join, its grants, and whether it is drained.
               type: object
               x-kubernetes-preserve-unknown-fields: true
               x-kubernetes-validations:
@@ -64,8 +64,10 @@ spec:
                     + (has(self.subject) ? 1 : 0)
                     + (has(self.exports) ? 1 : 0)
                     + (has(self.imports) ? 1 : 0)
+                    + (has(self.identities) ? 1 : 0)
+                    + (has(self.drained) ? 1 : 0)
                     + (has(self.removed) ? 1 : 0)
-                  message: "has an unknown field, or a field without a value; its fields are issuer, jwks, subject, exports, imports, removed"
+                  message: "has an unknown field, or a field without a value; its fields are issuer, jwks, subject, exports, imports, identities, drained, removed"
                 - rule: >-
                     !has(oldSelf.exports) || size(oldSelf.exports) == 0 || has(self.exports) && size(self.exports) > 0
                     || has(self.removed) && self.removed
@@ -76,6 +78,11 @@ spec:
                     || has(self.removed) && self.removed
                   message: >-
                     an update cannot empty spec.imports; list the namespaces, or delete the object and create it again
+                - rule: >-
+                    !has(oldSelf.identities) || size(oldSelf.identities) == 0 || has(self.identities) && size(self.identities) > 0
+                    || has(self.removed) && self.removed
+                  message: >-
+                    an update cannot empty spec.identities; list the namespaces, or delete the object and create it again
                 - rule: has(self.issuer) || has(self.jwks) || (has(self.removed) && self.removed)
                   message: "give an issuer, or its keys as jwks"
               properties:
@@ -118,6 +125,21 @@ spec:
                   maxItems: 64
                   x-kubernetes-list-type: atomic
                   items: {type: string, minLength: 1, maxLength: 64}
+                identities:
+                  nullable: true
+                  description: >-
+                    Patterns for the namespaces whose identities other clusters accept from this cluster. The default is all. A
+                    cluster keeps the patterns that were set when it joined.
+                  type: array
+                  maxItems: 64
+                  x-kubernetes-list-type: atomic
+                  items: {type: string, minLength: 1, maxLength: 64}
+                drained:
+                  nullable: true
+                  description: >-
+                    Whether the cluster is drained, so that calls go to other exporters. The cluster joins in this state. A member is
+                    drained or undrained when the value changes, so the field does not undo a later `sealane cluster undrain`.
+                  type: boolean
                 removed:
                   nullable: true
                   description: >-

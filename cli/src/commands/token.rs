@@ -1,11 +1,13 @@
 //! `sealane token create`: the secret is generated locally, and the servers see only its hash.
 
 use crate::options::pattern;
+use crate::version_check::NewerSetting;
 use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::output::{self, OutputFormat};
+use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::time::parse_duration;
@@ -23,6 +25,7 @@ const HELP: &str = "\
 Examples:
   sealane token create --cluster east --out east.token
   sealane token create --cluster edge --exports 'edge-*' --imports shop --ttl 10m --out edge.token
+  sealane token create --cluster test --identities shop --out test.token
   sealane token create --server --out server.token
 
 The token is a secret: pass it on as a file, never on a command line.
@@ -61,6 +64,10 @@ pub struct CreateTokenArgs {
     /// [default: `*`].
     #[arg(long, value_name = "PATTERN", value_parser = pattern, conflicts_with = "server")]
     pub imports: Vec<String>,
+    /// A pattern for the namespaces whose identities other clusters accept from this cluster. Repeat the option for several
+    /// patterns [default: `*`].
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, conflicts_with = "server")]
+    pub identities: Vec<String>,
     /// How long the token is valid, such as 30m, 12h or 2d.
     #[arg(long, default_value = "1h", value_parser = parse_positive_duration)]
     pub ttl: Duration,
@@ -126,9 +133,17 @@ fn readmission_notice(name: &ClusterName) -> String {
 /// # Errors
 /// Fails if the request is refused.
 pub async fn for_server(context: &AdminContext, ttl: Duration) -> Result<JoinToken> {
-    let (exports, imports) = (Vec::new(), Vec::new());
-    let args =
-        CreateTokenArgs { cluster: None, server: true, trust_domain: None, exports, imports, ttl, out: None };
+    let (exports, imports, identities) = (Vec::new(), Vec::new(), Vec::new());
+    let args = CreateTokenArgs {
+        cluster: None,
+        server: true,
+        trust_domain: None,
+        exports,
+        imports,
+        identities,
+        ttl,
+        out: None,
+    };
     Ok(create(context, &args).await?.token)
 }
 
@@ -140,6 +155,9 @@ struct CreatedToken {
 }
 
 async fn create(context: &AdminContext, args: &CreateTokenArgs) -> Result<CreatedToken> {
+    if let Some(setting) = NewerSetting::of(&args.identities, false) {
+        setting.check(StatusClient::new(context.clone()).status().await?.command_version)?;
+    }
     let kind = if args.server { TokenKind::Server } else { TokenKind::Cluster };
     let root = RootHash::of(context.roots().first().context("roots.pem is empty")?);
     let servers = context.servers().iter().map(|s| s.grpc.clone()).collect();
@@ -181,9 +199,10 @@ fn scope(args: &CreateTokenArgs) -> Scope {
         Some(name) => Scope::Cluster(ClusterScope {
             name: name.to_string(),
             trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
-            // Empty export and import lists select the server's default namespace patterns.
+            // Empty lists select the server's default namespace patterns.
             exports: args.exports.clone(),
             imports: args.imports.clone(),
+            identities: args.identities.clone(),
         }),
         None => Scope::Server(ServerScope {}),
     }

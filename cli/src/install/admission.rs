@@ -36,7 +36,7 @@ pub(super) async fn ensure_no_conflict(
     let ServerAccess::Kubernetes(hub) = servers else { return Ok(()) };
     let Some(object) = get_if_visible(hub.cluster(), &args.name).await? else { return Ok(()) };
     let unsupported_option = manifest(args, issuer, &servers.clusters().await?).err();
-    check_conflict(hub.cluster().name(), &args.name, &object, unsupported_option)
+    check_conflict(hub.cluster().name(), args, &object, unsupported_option)
 }
 
 /// The Admission that `sealane cluster add` would write, if any.
@@ -147,6 +147,8 @@ fn warn_if_refused(done: Result<()>, message: impl FnOnce(&str) -> String) -> Re
 fn not_written_message(context: &str, stderr: &str) -> String {
     let why = if stderr.contains("no matches for kind") {
         "that cluster does not have the CRD. Install the chart sealane-crds there, and run this command again"
+    } else if stderr.contains("has an unknown field") || stderr.contains("field not declared in schema") {
+        "the CRD in that cluster is too old. Upgrade the chart sealane-crds there, and run this command again"
     } else {
         stderr
     };
@@ -160,13 +162,15 @@ fn is_refused(object: &Value) -> bool {
 }
 
 /// Rejects `sealane cluster add` if the existing Admission has `removed: true`, or cannot express one of the command's
-/// options.
+/// options, or lacks its `--identities` or `--drained`. The servers apply the object within seconds, and the agent could join
+/// before the object is replaced.
 fn check_conflict(
     context: &str,
-    name: &ClusterName,
+    args: &AddArgs,
     object: &Value,
     unsupported_option: Option<&str>,
 ) -> Result<()> {
+    let name = &args.name;
     let delete =
         format!("`kubectl --context {context} --namespace {NAMESPACE} delete {ADMISSION_RESOURCE} {name}`");
     ensure!(
@@ -178,6 +182,18 @@ fn check_conflict(
         bail!(
             "the servers apply the Admission {name} in the context {context}, which cannot express \
              {option}. Omit the option, or first delete the object, which removes no cluster: {delete}"
+        );
+    }
+    let identities =
+        object["spec"].get("identities").cloned().unwrap_or_else(|| json!(NamespaceGrant::all().namespaces));
+    for (field, differs) in [
+        ("identities", !args.identities.is_empty() && identities != json!(args.identities)),
+        ("drained", args.drained && object["spec"]["drained"] != true),
+    ] {
+        ensure!(
+            !differs,
+            "the servers apply the Admission {name} in the context {context}, which would undo --{field}. Set \
+             spec.{field} at the object's source, or first delete the object, which removes no cluster: {delete}"
         );
     }
     Ok(())
@@ -208,11 +224,15 @@ fn manifest(args: &AddArgs, issuer: &Issuer, clusters: &Clusters) -> Result<Valu
     for (field, keys, clusters, default_grant) in [
         ("exports", &args.exports, added.map(|added| &added.exports), NamespaceGrant::exports()),
         ("imports", &args.imports, added.map(|added| &added.imports), NamespaceGrant::all()),
+        ("identities", &args.identities, added.map(|added| &added.identities), NamespaceGrant::all()),
     ] {
         let patterns = if keys.is_empty() { clusters.unwrap_or(keys) } else { keys };
         if !patterns.is_empty() && *patterns != default_grant.namespaces {
             spec[field] = json!(patterns);
         }
+    }
+    if args.drained || added.is_some_and(|added| added.drained) {
+        spec["drained"] = json!(true);
     }
     let metadata = json!({"name": name, "namespace": NAMESPACE});
     Ok(json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "Admission", "metadata": metadata, "spec": spec}))
@@ -297,6 +317,27 @@ mod tests {
     }
 
     #[test]
+    fn an_admission_keeps_the_identity_grant_and_the_drain() {
+        let limited = args(&["--identities", "shop", "--drained"]);
+        let mut clusters = known(&[], &["*"]);
+        let object = manifest(&limited, &keys(""), &clusters).unwrap();
+        assert_eq!(
+            (&object["spec"]["identities"], &object["spec"]["drained"]),
+            (&json!(["shop"]), &json!(true))
+        );
+        (clusters.added[0].identities, clusters.added[0].drained) = (vec!["shop".to_owned()], true);
+        assert_eq!(manifest(&args(&[]), &keys(""), &clusters).unwrap(), object, "a second run keeps both");
+        assert!(check_conflict("hub", &limited, &object, None).is_ok());
+        for (spec, option) in
+            [(json!({"drained": true}), "--identities"), (json!({"identities": ["shop"]}), "--drained")]
+        {
+            let conflict =
+                check_conflict("hub", &limited, &json!({ "spec": spec }), None).unwrap_err().to_string();
+            assert!(conflict.contains(&format!("would undo {option}.")), "{conflict}");
+        }
+    }
+
+    #[test]
     fn unsupported_option_is_named() {
         let own = Discovery { url: "https://a.example".to_owned(), authorities: vec![vec![1]] };
         let of = |more: &[&str], issuer: &Issuer, members: &[&str]| {
@@ -312,8 +353,7 @@ mod tests {
     fn conflicting_admission_is_rejected_with_advice() {
         let check = |spec: Value, unsupported_option| {
             let object = json!({ "spec": spec });
-            check_conflict("hub", &args(&[]).name, &object, unsupported_option)
-                .map_err(|error| error.to_string())
+            check_conflict("hub", &args(&[]), &object, unsupported_option).map_err(|error| error.to_string())
         };
         assert_eq!(check(json!({"jwks": "a", "removed": false}), None), Ok(()));
         let way_out = "`kubectl --context hub --namespace sealane-system delete admissions.sealane.dev east`";
@@ -347,5 +387,7 @@ mod tests {
         assert!(not_written_message("hub", forbidden).ends_with(forbidden));
         let older = "error: resource mapping not found: no matches for kind \"Admission\" in version";
         assert!(not_written_message("hub", older).contains("Install the chart sealane-crds there"));
+        let outdated = "spec: Invalid value: has an unknown field, or a field without a value";
+        assert!(not_written_message("hub", outdated).contains("Upgrade the chart sealane-crds there"));
     }
 }

@@ -3,6 +3,7 @@
 use super::options::InstallOptions;
 use crate::k8s::hub::{HubCluster, OTHER_VERSION_MESSAGE, ServerAccess};
 use crate::options::pattern;
+use crate::version_check::NewerSetting;
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use sealane_agent::args::parse_ingress_namespaces;
@@ -29,6 +30,7 @@ pub const HELP: &str = "\
 Examples:
   sealane cluster add east --kube-context east --federation-context hub
   sealane cluster add west --kube-context west --federation-context hub --network flat --values west.yaml
+  sealane cluster add green --kube-context green --federation-context hub --drained --identities shop
   sealane cluster add west --kube-context west --federation-context hub --dry-run > west-manifests.yaml
   kubectl --context east get --raw /openid/v1/jwks | sealane cluster add east --jwks - > east-values.yaml
   sealane cluster add east --oidc-issuer https://oidc.example.org/id/east --oidc-ca east-ca.pem
@@ -84,6 +86,14 @@ pub struct AddArgs {
     /// [default: `*`, or a member's current patterns].
     #[arg(long, value_name = "PATTERN", value_parser = pattern)]
     pub imports: Vec<String>,
+    /// A pattern for the namespaces whose identities other clusters accept from this cluster. Repeat the option for several
+    /// patterns [default: `*`, or a member's current patterns].
+    #[arg(long, value_name = "PATTERN", value_parser = pattern)]
+    pub identities: Vec<String>,
+    /// Add the cluster drained, so that calls go to other exporters until `sealane cluster undrain`. A cluster that is already
+    /// a member is drained now.
+    #[arg(long)]
+    pub drained: bool,
     /// The network of the cluster's pods, if they reach the pods of other clusters directly: use the same name in each of
     /// these clusters. Their pod addresses must not overlap, or calls would reach the wrong pods and fail. The command
     /// refuses the cluster if it finds an overlap [default: a network of its own, or for a member the one that it has].
@@ -110,6 +120,16 @@ pub(crate) struct JoinValues {
     pub(crate) root: String,
     pub(crate) servers: Vec<String>,
     pub(crate) trust_domain: String,
+}
+
+/// Fails if the servers would ignore or refuse `--identities` or `--drained`. Call it before any other request.
+pub(super) async fn ensure_supported(servers: ServerAccess<'_>, args: &AddArgs) -> Result<()> {
+    let Some(setting) = NewerSetting::of(&args.identities, args.drained) else { return Ok(()) };
+    let status = match servers {
+        ServerAccess::Direct(context) => StatusClient::new(context.clone()).status().await?,
+        ServerAccess::Kubernetes(hub) => hub.status().await?,
+    };
+    Ok(setting.check(status.command_version)?)
 }
 
 /// Allows a cluster to join with tokens from this issuer.
@@ -158,6 +178,8 @@ async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<J
         trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
         exports: args.exports.clone(),
         imports: args.imports.clone(),
+        identities: args.identities.clone(),
+        drained: args.drained,
         subject: args.subject.to_string(),
         issuer: Some(issuer),
         declared: false,
@@ -182,6 +204,8 @@ fn pod_command(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, 
     command.extend(args.trust_domain.iter().map(|domain| format!("--trust-domain={domain}")));
     command.extend(args.exports.iter().map(|pattern| format!("--exports={pattern}")));
     command.extend(args.imports.iter().map(|pattern| format!("--imports={pattern}")));
+    command.extend(args.identities.iter().map(|pattern| format!("--identities={pattern}")));
+    command.extend(args.drained.then(|| "--drained".to_owned()));
     let name = match issuer {
         Issuer::Keys(keys) => &keys.name,
         Issuer::Discovery(discovery) => &discovery.url,
@@ -324,12 +348,25 @@ mod tests {
     fn pod_command_passes_local_files_on_stdin() {
         let parse = |more: &[&str]| Line::try_parse_from(["add", "east"].iter().chain(more)).unwrap().args;
         let keys = Issuer::Keys(GivenKeys { name: String::new(), jwks: b"keys".to_vec() });
-        let args = parse(&["--jwks", "east.json", "--exports", "!kube-*", "--trust-domain", "a.test"]);
+        let args = parse(&[
+            "--jwks",
+            "east.json",
+            "--exports",
+            "!kube-*",
+            "--trust-domain",
+            "a.test",
+            "--identities",
+            "shop",
+            "--drained",
+        ]);
         let (command, input) = pod_command(&args, &keys, false);
         assert_eq!(input, b"keys");
         let subject = "--subject=system:serviceaccount:sealane-system:sealane-agent";
         let expected = ["--output=json", "cluster", "add", "east", subject, "--trust-domain=a.test"];
-        assert_eq!(command, [&expected[..], &["--exports=!kube-*", "--jwks=-"]].concat());
+        assert_eq!(
+            command,
+            [&expected[..], &["--exports=!kube-*", "--identities=shop", "--drained", "--jwks=-"]].concat()
+        );
         // The command line that is built for the server's pod must be accepted by the CLI's own parser.
         let line = std::iter::once("sealane").chain(command.iter().map(String::as_str));
         assert!(crate::args::Args::try_parse_from(line).is_ok());

@@ -213,6 +213,18 @@ run "refuses_aks_automatic" {
   expect_failures = [data.kubernetes_resources.aks_automatic]
 }
 
+run "joins_drained_with_an_identity_grant" {
+  command = plan
+  variables {
+    identities = ["shop"]
+    drained    = true
+  }
+  assert {
+    condition     = yamldecode(helm_release.admission.values[0]).spec.identities == ["shop"] && yamldecode(helm_release.admission.values[0]).spec.drained
+    error_message = "The Admission has the identity grant and the drain."
+  }
+}
+
 run "refuses_bad_values" {
   command = plan
   variables {
@@ -220,13 +232,14 @@ run "refuses_bad_values" {
     federation = { federation = "acme", root = "", servers = ["0.sealane.example.org:7443"] }
     exports    = ["shop/*"]
     imports    = [""]
+    identities = ["Shop"]
     network    = "Flat"
     jwks       = "{}"
     image      = { digest = "latest" }
     charts     = { repository = "oci://registry.example.org", version = ">= 0" }
   }
   expect_failures = [
-    var.name, var.federation, var.exports, var.imports, var.network, var.jwks, var.image, var.charts,
+    var.name, var.federation, var.exports, var.imports, var.identities, var.network, var.jwks, var.image, var.charts,
   ]
 }
 

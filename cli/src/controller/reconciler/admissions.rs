@@ -10,14 +10,14 @@ use crate::install::cluster_add::DEFAULT_SUBJECT;
 use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result};
 use decide::{
-    AdmissionAction, AdmissionObject, AdmissionSpec, REASON_REMOVED, REASON_RETURNED, decide, version_too_old,
+    AdmissionAction, AdmissionObject, AdmissionSpec, REASON_REMOVED, REASON_RETURNED, decide, pruned_field,
 };
 use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
 use sealane_agent_model::index::FieldError;
-use sealane_agent_model::index::last_applied::spec_with_nulls;
+use sealane_agent_model::index::last_applied::{applied_spec, spec_with_nulls};
 use sealane_api::{Added, Clusters};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
@@ -115,9 +115,9 @@ impl AdmissionReconciler {
         }
         let done = match step {
             AdmissionAction::Remove => remove(context, &admission.name).await,
-            _ => match admission.spec.mistake.clone().or_else(|| version_too_old(version)) {
-                Some(why) => Err(CommandFailure::Refused(why).into()),
-                None => add(context, &admission.name, &admission.spec).await,
+            _ => match admission.spec.check(version) {
+                Ok(()) => add(context, &admission.name, &admission.spec).await,
+                Err(refusal) => Err(refusal.into()),
             },
         };
         self.refused.remove(&admission.name);
@@ -185,7 +185,9 @@ fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
     if let Some(fields) = stored.as_object_mut() {
         fields.retain(|name, value| name != "subject" || *value != DEFAULT_SUBJECT);
     }
-    let spec = AdmissionSpec::parse(&spec_with_nulls(&object.metadata, stored));
+    let pruned = pruned_field(&applied_spec(&object.metadata), &stored);
+    let mut spec = AdmissionSpec::parse(&spec_with_nulls(&object.metadata, stored));
+    spec.mistake = spec.mistake.take().or(pruned);
     let name = object.metadata.name?;
     let status = object.data["status"].clone();
     let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
@@ -270,6 +272,8 @@ async fn add(context: &AdminContext, name: &str, spec: &AdmissionSpec) -> Result
         trust_domain: String::new(),
         exports: spec.exports.clone(),
         imports: spec.imports.clone(),
+        identities: spec.identities.clone(),
+        drained: spec.drained,
         subject: spec.subject().to_owned(),
         issuer: Some(issuer),
         declared: true,

@@ -6,15 +6,22 @@ use serde_json::Value;
 /// The annotation in which `kubectl apply` records the manifest that it was given.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
+/// The spec of the manifest that `kubectl apply` was last given; `null` if the object was written in another way.
+#[must_use]
+pub fn applied_spec(metadata: &ObjectMeta) -> Value {
+    let applied = metadata.annotations.as_ref().and_then(|annotations| annotations.get(LAST_APPLIED));
+    let mut applied: Value = applied.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    applied.get_mut("spec").map(Value::take).unwrap_or_default()
+}
+
 /// An object's spec with the `null` values that its author wrote.
 ///
 /// `kubectl apply` drops `null` values before the API server can reject them, so only the last-applied-configuration
 /// annotation has them. They are restored in each spec field that is unchanged since that apply.
 #[must_use]
 pub fn spec_with_nulls(metadata: &ObjectMeta, mut stored: Value) -> Value {
-    let applied = metadata.annotations.as_ref().and_then(|annotations| annotations.get(LAST_APPLIED));
-    let applied: Value = applied.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-    if let (Some(written), Some(fields)) = (applied["spec"].as_object(), stored.as_object_mut()) {
+    let applied = applied_spec(metadata);
+    if let (Some(written), Some(fields)) = (applied.as_object(), stored.as_object_mut()) {
         for (name, value) in written {
             let pruned = without_nulls(value);
             let has_nulls = value.is_null() || pruned != *value;

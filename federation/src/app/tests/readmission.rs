@@ -124,7 +124,7 @@ async fn readmission_does_not_change_grants() {
             name: "east".to_owned(),
             trust_domain: trust_domain.to_owned(),
             exports: exports.iter().map(|e| (*e).to_owned()).collect(),
-            imports: Vec::new(),
+            ..Default::default()
         };
         let request = pb::CreateTokenRequest {
             key: super::harness::admin_key(),

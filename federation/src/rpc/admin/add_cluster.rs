@@ -67,13 +67,13 @@ fn parse_add_cluster(request: pb::AddClusterRequest) -> Result<AddCluster, Statu
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let trust_domain = text(&request.trust_domain);
     Ok(AddCluster {
-        identities: None,
-        drained: false,
         name: field::name(&request.name, "name").map_err(|e| invalid(&e))?,
         trust_domain: field::optional_name(trust_domain.as_deref(), "trust_domain")
             .map_err(|e| invalid(&e))?,
         exports: stated(request.exports),
         imports: stated(request.imports),
+        identities: stated(request.identities),
+        drained: request.drained,
         issuer: issuer(request.issuer)?,
         subject: field::name(&request.subject, "subject").map_err(|e| invalid(&e))?,
         declared: request.declared,

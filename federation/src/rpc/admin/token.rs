@@ -81,7 +81,8 @@ fn new_cluster_scope(
     let trust_domain = field::name(&domain, "cluster.trust_domain").map_err(|e| invalid(&e))?;
     let (exports, imports) =
         (grant(stated.exports, NamespaceGrant::exports), grant(stated.imports, NamespaceGrant::all));
-    Ok(TokenScope::Cluster { name, trust_domain, exports, imports, identities: NamespaceGrant::all() })
+    let identities = grant(stated.identities, NamespaceGrant::all);
+    Ok(TokenScope::Cluster { name, trust_domain, exports, imports, identities })
 }
 
 /// Builds a namespace grant. An empty list means the default grant.
@@ -94,14 +95,15 @@ fn readmission_scope(member: &Cluster, stated: &pb::ClusterScope) -> Result<Toke
     let other = |stated: &[String], has: &NamespaceGrant| !stated.is_empty() && stated != has.namespaces;
     let differs = (!stated.trust_domain.is_empty() && stated.trust_domain != member.trust_domain.as_str())
         || other(&stated.exports, &member.exports)
-        || other(&stated.imports, &member.imports);
+        || other(&stated.imports, &member.imports)
+        || other(&stated.identities, &member.identities);
     if !differs {
         return Ok(TokenScope::Member { id: member.id });
     }
     Err(Status::already_exists(format!(
-        "cluster {} is already a member, with trust domain {}, exports {} and imports {}. A token for a \
-         member readmits it and cannot change these: omit them, or first remove the cluster with `sealane \
+        "cluster {} is already a member, with trust domain {}, exports {}, imports {} and identities {}. A token \
+         for a member readmits it and cannot change these: omit them, or first remove the cluster with `sealane \
          cluster remove {}`",
-        member.name, member.trust_domain, member.exports, member.imports, member.name
+        member.name, member.trust_domain, member.exports, member.imports, member.identities, member.name
     )))
 }

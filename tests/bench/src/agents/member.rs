@@ -81,9 +81,9 @@ impl Registrar {
         let any = vec!["*".to_owned()];
         let scope = pb::ClusterScope {
             name: name.to_owned(),
-            trust_domain: String::new(),
             exports: any.clone(),
             imports: any,
+            ..Default::default()
         };
         let request = pb::CreateTokenRequest {
             key: admin::idempotency_key()?,

@@ -1,8 +1,10 @@
 //! Decides the action for one Admission, from its spec and the servers' state.
 
 use crate::install::cluster_add::DEFAULT_SUBJECT;
+use crate::version_check::NewerSetting;
 use sealane_agent_model::desired::Condition;
 use sealane_api::Added;
+use sealane_client::exit::CommandFailure;
 use sealane_core::command::DECLARED_ADMISSION_VERSION;
 use serde::Deserialize;
 use serde_json::Value;
@@ -16,6 +18,8 @@ pub(super) struct AdmissionSpec {
     pub(super) subject: Option<String>,
     pub(super) exports: Vec<String>,
     pub(super) imports: Vec<String>,
+    pub(super) identities: Vec<String>,
+    pub(super) drained: bool,
     pub(super) removed: bool,
     /// Why the Admission's spec is invalid. Its last valid spec then stays in effect.
     #[serde(skip)]
@@ -49,8 +53,8 @@ pub(super) enum AdmissionAction {
 }
 
 impl AdmissionSpec {
-    /// Parses an Admission's spec. A `null` or an unknown field is an error, because a missing `exports` or `imports` field
-    /// defaults to almost all namespaces.
+    /// Parses an Admission's spec. A `null` or an unknown field is an error, because a missing grant defaults to all or
+    /// almost all namespaces.
     pub(super) fn parse(written: &Value) -> Self {
         let mut fields = written.as_object().into_iter().flatten();
         let parsed = match fields.find(|(_, value)| value.is_null()) {
@@ -66,13 +70,21 @@ impl AdmissionSpec {
         })
     }
 
+    /// Fails if the spec is invalid, or if servers at this command version would not apply all of it.
+    pub(super) fn check(&self, version: u32) -> Result<(), CommandFailure> {
+        if let Some(why) = self.mistake.clone().or_else(|| version_too_old(version)) {
+            return Err(CommandFailure::Refused(why));
+        }
+        NewerSetting::of(&self.identities, self.drained).map_or(Ok(()), |setting| setting.check(version))
+    }
+
     /// The `sub` claim that the cluster's tokens must have.
     pub(super) fn subject(&self) -> &str {
         self.subject.as_deref().unwrap_or(DEFAULT_SUBJECT)
     }
 
     /// Whether the spec matches the admission that the servers have. The servers do not report the issuer's keys, so the
-    /// keys are not compared.
+    /// keys are not compared. Nor is `drained`, which must not undo a later `sealane cluster undrain`.
     fn matches(&self, added: &Added) -> bool {
         let same = |admission: &[String], has: &[String]| admission.is_empty() || admission == has;
         self.mistake.is_none()
@@ -82,6 +94,7 @@ impl AdmissionSpec {
             && added.subject == self.subject()
             && same(&self.exports, &added.exports)
             && same(&self.imports, &added.imports)
+            && same(&self.identities, &added.identities)
     }
 }
 
@@ -146,10 +159,23 @@ pub(super) fn decide(
     }
 }
 
+/// The error message if the API server dropped a restriction that the applied manifest has. The CRDs of 0.1 and 0.2 prune
+/// unknown fields; later ones reject them.
+pub(super) fn pruned_field(applied: &Value, stored: &Value) -> Option<String> {
+    let is_set =
+        |value: &Value| *value == true || value.as_array().is_some_and(|patterns| !patterns.is_empty());
+    let is_pruned = |field: &&str| is_set(&applied[*field]) && stored.get(*field).is_none();
+    let field = ["identities", "drained"].into_iter().find(is_pruned)?;
+    Some(format!(
+        "spec.{field} is in the manifest that was last applied, but not in the stored object. The Admission CRD may be too \
+         old for it: upgrade the chart sealane-crds, and apply the manifest again"
+    ))
+}
+
 /// The error message if the federation's command version (the version of the raft command format) is too old for Admission
 /// objects. An older server would treat an Admission as a manual `sealane cluster add`, and keep the permission to join
 /// after the object is deleted.
-pub(super) fn version_too_old(version: u32) -> Option<String> {
+fn version_too_old(version: u32) -> Option<String> {
     (version < DECLARED_ADMISSION_VERSION).then(|| {
         format!(
             "this needs command version {DECLARED_ADMISSION_VERSION}, but the federation is at version {version}: upgrade every server, then run \
@@ -260,6 +286,32 @@ mod tests {
             "{why}"
         );
         assert_eq!(version_too_old(5), None);
+    }
+
+    #[test]
+    fn a_restriction_that_the_servers_or_the_crd_would_drop_is_refused() {
+        let plain = json!({"issuer": URL});
+        assert!(AdmissionSpec::parse(&plain).check(10).is_ok());
+        for written in
+            [json!({"issuer": URL, "identities": ["shop"]}), json!({"issuer": URL, "drained": true})]
+        {
+            let spec = AdmissionSpec::parse(&written);
+            assert!(spec.check(10).unwrap_err().to_string().contains("raise-version"));
+            assert!(spec.check(11).is_ok());
+            assert!(pruned_field(&written, &plain).unwrap().contains("upgrade the chart sealane-crds"));
+            assert_eq!(pruned_field(&written, &written), None);
+        }
+        assert_eq!(pruned_field(&json!({"identities": [], "drained": false}), &plain), None);
+        assert_eq!(pruned_field(&Value::Null, &plain), None);
+    }
+
+    #[test]
+    fn a_wider_identity_grant_is_corrected_but_an_undrain_is_not() {
+        let mut object = object(1, 1);
+        object.spec.drained = true;
+        assert_eq!(decide(&object, Some(&known()), false, "1"), AdmissionAction::Keep);
+        object.spec.identities = vec!["shop".to_owned()];
+        assert_eq!(decide(&object, Some(&known()), false, "1"), AdmissionAction::Add);
     }
 
     #[test]
