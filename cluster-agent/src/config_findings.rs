@@ -1,13 +1,17 @@
 //! Keeps the findings about AccessPolicies and EgressPolicies up to date, and selects the findings for a summary.
 
+use crate::connection_stats::partial_drains;
+use sealane_agent_model::access_digest::access_summary;
 use sealane_agent_model::access_findings::access_findings;
 use sealane_agent_model::index::PolicyKey;
 use sealane_agent_model::policy_status::PolicyStatus;
 use sealane_agent_sink::kubernetes::policies::PolicyStatusInputs;
+use sealane_core::diagnostics::access_digest::AccessSummary;
 use sealane_core::diagnostics::findings::ConfigFinding;
+use sealane_core::name::ClusterName;
 use sealane_route::redact::ConfigSharing;
 use sealane_runtime::watch_ext::next_change;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -35,13 +39,27 @@ impl AccessPolicyStates {
     }
 }
 
-/// Publishes the findings about AccessPolicies and EgressPolicies while this replica is the leader, until it is dropped.
-pub(crate) async fn watch_policies(mut inputs: PolicyStatusInputs, publish: impl Fn(Vec<ConfigFinding>)) {
+/// The parts of a summary that need a scan of all policies, exports or imports.
+pub(crate) struct PolicyCheck {
+    /// The findings about AccessPolicies and EgressPolicies.
+    pub(crate) findings: Vec<ConfigFinding>,
+    /// `None` until the catalog is known.
+    pub(crate) access: Option<AccessSummary>,
+    pub(crate) partial_drains: BTreeSet<ClusterName>,
+}
+
+/// Publishes a [`PolicyCheck`] after each change while this replica is the leader, until it is dropped.
+pub(crate) async fn watch_policies(mut inputs: PolicyStatusInputs, publish: impl Fn(PolicyCheck)) {
     loop {
         inputs.leadership.wait_for_term().await;
         let mut findings = AccessPolicyStates::of(&mut inputs).findings;
         findings.extend(inputs.egress_statuses().values().flat_map(PolicyStatus::findings));
-        publish(findings);
+        let (catalog, config) = (inputs.catalog.borrow().clone(), inputs.config.borrow().clone());
+        publish(PolicyCheck {
+            findings,
+            access: catalog.map(|catalog| access_summary(&catalog)),
+            partial_drains: config.map(|config| partial_drains(&config)).unwrap_or_default(),
+        });
         tokio::time::sleep(MIN_CHECK_INTERVAL).await;
         tokio::select! {
             () = next_change(&mut inputs.catalog) => {}

@@ -5,6 +5,7 @@
 
 mod buckets;
 mod callers;
+mod capabilities;
 mod dependencies;
 mod faults;
 mod observed_calls;
@@ -15,6 +16,7 @@ mod summary;
 mod undeclared_http;
 mod window;
 
+pub(crate) use capabilities::partial_drains;
 pub(crate) use reporting_proxy::ReportingProxy;
 pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
@@ -27,6 +29,8 @@ use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
+use sealane_core::diagnostics::access_digest::AccessSummary;
+use sealane_core::diagnostics::capabilities::CapabilityReport;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::outside::OutsideTraffic;
@@ -35,7 +39,7 @@ use sealane_core::diagnostics::summary::{
     AgentDisk, CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport,
     SidecarFault, UndeclaredHttpPort, truncate_text,
 };
-use sealane_core::name::{Namespace, NetworkName, PodKey, ServiceKey};
+use sealane_core::name::{ClusterName, Namespace, NetworkName, PodKey, ServiceKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
 use sealane_route::redact::ConfigSharing;
@@ -76,6 +80,9 @@ pub struct ProxyStatsCollector {
     route_coverage: watch::Sender<Vec<RouteCoverage>>,
     route_findings: watch::Sender<Vec<ConfigFinding>>,
     access_findings: watch::Sender<Vec<ConfigFinding>>,
+    /// The digests of all exports; `None` until the catalog is known.
+    access_digests: watch::Sender<Option<AccessSummary>>,
+    partial_drains: watch::Sender<BTreeSet<ClusterName>>,
     ingress_findings: watch::Sender<Vec<ConfigFinding>>,
     foreign_reports: watch::Sender<Vec<ForeignReport>>,
     agent_disk: watch::Sender<Option<AgentDisk>>,
@@ -149,9 +156,11 @@ impl ProxyStatsCollector {
         }
     }
 
-    /// Sets the findings about AccessPolicies. A change is reported soon.
-    pub(crate) fn set_access_findings(&self, findings: Vec<ConfigFinding>) {
-        if watch_ext::send_if_changed(&self.access_findings, findings) {
+    /// Sets the result of a check of the policies. A change of its findings or drains is reported soon.
+    pub(crate) fn set_policy_check(&self, check: config_findings::PolicyCheck) {
+        self.access_digests.send_replace(check.access);
+        let have_drains_changed = watch_ext::send_if_changed(&self.partial_drains, check.partial_drains);
+        if watch_ext::send_if_changed(&self.access_findings, check.findings) || have_drains_changed {
             self.urgent_changes.send_modify(|count| *count += 1);
         }
     }
@@ -314,7 +323,7 @@ impl SummarySources {
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();
         window.sync_proxies(&proxies, |proxy| self.is_pod_deleted(proxy), now);
-        summarize(
+        let summary = summarize(
             &mut window,
             SummaryExtras {
                 clock: clock::now(),
@@ -337,7 +346,26 @@ impl SummarySources {
                 agent_errors: session_error.filter(|_| is_leader).map(truncate_text).into_iter().collect(),
             },
             now,
-        )
+        );
+        drop(window);
+        let capabilities = CapabilityReport {
+            outdated: capabilities::outdated_proxies(proxies.values()),
+            partial_drains: if is_leader {
+                self.connection_stats.partial_drains.borrow().clone()
+            } else {
+                BTreeSet::new()
+            },
+        };
+        let access = is_leader.then(|| self.access_summary(cached_view)).flatten();
+        ClusterHealthSummary { access, capabilities: Some(capabilities), ..summary }
+    }
+
+    /// The view may not show another exporter, so the exports that seem to be alone are listed too, while there is room.
+    fn access_summary(&self, cached_view: &CachedView) -> Option<AccessSummary> {
+        let is_shared = |service: &ServiceKey| {
+            cached_view.import(service).is_some_and(|import| import.clusters.len() > 1)
+        };
+        self.connection_stats.access_digests.borrow().as_ref().map(|all| all.bounded(is_shared))
     }
 
     /// Whether a proxy's pod was deleted, in which case the proxy is not reported as lost.

@@ -5,7 +5,9 @@
 //! duplicate list entry are all rejected. prost drops unknown fields, so a newer writer's variant reaches an older reader as
 //! an empty oneof.
 
+mod access_digest;
 mod admission;
+mod capabilities;
 mod catalog;
 mod command;
 mod drain;

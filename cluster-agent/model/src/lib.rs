@@ -25,6 +25,7 @@
 //! - `lanes`, `gateway_state`: reachability of other clusters; health of this cluster's gateways.
 //! - `ip_allocator`, `gateway_ports`: allocate virtual IP addresses and gateway ports to imports.
 
+pub mod access_digest;
 pub mod access_findings;
 pub mod access_status;
 pub mod catalog;

@@ -134,7 +134,7 @@ impl Uplink {
         let gateways = watch_gateways(config.ingress.clone(), proxies.registry.subscribe(), publish);
         tasks.spawn(stop.clone().run_until_cancelled_owned(gateways));
         let summaries = proxies.connection_stats.clone();
-        let publish = move |findings| summaries.set_access_findings(findings);
+        let publish = move |check| summaries.set_policy_check(check);
         let policies = watch_policies(handles.policy_status_inputs(), publish);
         tasks.spawn(stop.clone().run_until_cancelled_owned(policies));
     }

@@ -157,6 +157,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         agent_errors,
         agent_disks,
         foreign,
+        ..ClusterHealthSummary::default()
     }
 }
 

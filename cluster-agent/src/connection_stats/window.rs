@@ -196,11 +196,7 @@ impl TrackedProxy {
         let is_gateway = status.role == "gateway";
         let listener = status.inbound_address.parse::<SocketAddr>().ok().filter(|_| is_gateway);
         ProxySummary {
-            role: match status.role {
-                "gateway" => ProxyRole::Gateway,
-                "ingress" => ProxyRole::Ingress,
-                _ => ProxyRole::Sidecar,
-            },
+            role: role_of(status),
             pod: truncate_text(status.pod.as_ref().unwrap_or(&status.spiffe_id)),
             version: version.clone(),
             disconnected_ms,
@@ -213,6 +209,14 @@ impl TrackedProxy {
             listen_port: listener.map_or(0, |address| address.port()),
             refusal: self.faults.refusal(now).unwrap_or_default(),
         }
+    }
+}
+
+pub(super) fn role_of(proxy: &ProxyStatus) -> ProxyRole {
+    match proxy.role {
+        "gateway" => ProxyRole::Gateway,
+        "ingress" => ProxyRole::Ingress,
+        _ => ProxyRole::Sidecar,
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: summaries use bounded memory, whatever the number of agents and the size of their summaries.
 
 use super::merge::ReplicaSummary;
+use sealane_core::diagnostics::access_digest::{AccessDigest, AccessSummary};
 use sealane_core::diagnostics::outside::{OutsideEdge, OutsideTraffic};
 use sealane_core::diagnostics::report::ObjectReport;
 use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge, RequestSummary};
@@ -67,6 +68,7 @@ impl SummaryStore {
         let request_weight = estimate_request_bytes(&summary.requests)
             + summary.recent_requests.as_ref().map_or(0, estimate_request_bytes)
             + summary.outside.as_ref().map_or(0, estimate_outside_bytes)
+            + summary.access.as_ref().map_or(0, estimate_access_bytes)
             + summary
                 .open_connections
                 .as_ref()
@@ -135,7 +137,7 @@ impl SummaryStore {
         }
     }
 
-    /// Drops the largest request aggregates, which matter less than a cluster's health. Returns whether there were any.
+    /// Drops the largest request aggregates and access digests, which matter less than a cluster's health. Returns whether there were any.
     fn drop_largest_requests(&mut self) -> bool {
         let largest = self.held.values_mut().max_by_key(|stored| stored.request_weight);
         let Some(stored) = largest.filter(|stored| stored.request_weight > 0) else { return false };
@@ -143,6 +145,10 @@ impl SummaryStore {
         (summary.recent_requests, summary.connection_dependencies) = (None, Vec::new());
         summary.open_connections = None;
         summary.outside.iter_mut().for_each(|outside| outside.truncate(0));
+        if let Some(access) = summary.access.as_mut().filter(|access| !access.is_all_open) {
+            let dropped = u32::try_from(std::mem::take(&mut access.exports).len()).unwrap_or(u32::MAX);
+            access.omitted = access.omitted.saturating_add(dropped);
+        }
         let requests = &mut summary.requests;
         let counts = requests.edges.iter().map(|(_, counts)| counts.requests);
         let omitted = counts.fold(requests.omitted, u64::saturating_add);
@@ -214,7 +220,13 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
         summary.sidecar_faults.iter().map(|f| size_of::<SidecarFault>() + f.pod.len() + f.reason.len());
     let faults = faults
         .chain(summary.proxies.iter().flat_map(|p| &p.fault).map(|f| f.message.len() + f.address.len()));
+    let capabilities = summary.capabilities.iter().map(|report| {
+        let examples = report.outdated.iter().flat_map(|group| &group.examples);
+        examples.map(String::len).sum::<usize>()
+            + (report.outdated.len() + report.partial_drains.len()) * NAME_OVERHEAD_BYTES
+    });
     size_of::<ClusterHealthSummary>()
+        + capabilities.sum::<usize>()
         + summary.agent_errors.iter().map(|error| size_of::<String>() + error.len()).sum::<usize>()
         + summary
             .foreign
@@ -248,6 +260,14 @@ fn estimate_outside_bytes(outside: &OutsideTraffic) -> usize {
         2 * (size_of_val(edge) + NAME_OVERHEAD_BYTES) + edge.workload.len() + edge.denied_by.len()
     };
     outside.edges.keys().map(bytes).sum()
+}
+
+/// The sets are B-trees, whose nodes are about half full.
+fn estimate_access_bytes(access: &AccessSummary) -> usize {
+    let digests = access.distinct_digests().into_iter();
+    let digests =
+        digests.map(|digest| size_of::<AccessDigest>() + 2 * size_of::<u64>() * digest.rule_count());
+    digests.sum::<usize>() + access.exports.len() * 3 * NAME_OVERHEAD_BYTES
 }
 
 #[cfg(test)]

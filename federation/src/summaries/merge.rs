@@ -4,6 +4,7 @@
 //! both summaries for a while, and the connected entry wins. If one replica's proxy list is truncated, sidecars that other
 //! replicas report as disconnected are omitted, because they may have moved to that replica.
 
+use sealane_core::diagnostics::capabilities::CapabilityReport;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::open_connections::OpenConnections;
@@ -77,6 +78,9 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
             .collect(),
         agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
         agent_disks: agent_disks(&pieces),
+        // Only the leader reports it. While leadership moves, the newest report counts.
+        access: pieces.iter().find_map(|piece| piece.summary.access.clone()),
+        capabilities: capabilities(&pieces),
         foreign: foreign(&pieces),
         more_foreign: pieces.iter().map(|piece| piece.summary.more_foreign).max().unwrap_or(0),
         now: newest.summary.now,
@@ -86,6 +90,15 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         ..merged.into_summary()
     };
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
+}
+
+/// `None` unless every replica reports them, because a released replica serves its proxies without drains and grants.
+fn capabilities(pieces: &[ReplicaSummary]) -> Option<CapabilityReport> {
+    let mut sum = CapabilityReport::default();
+    for piece in pieces {
+        sum.add(piece.summary.capabilities.as_ref()?);
+    }
+    Some(sum)
 }
 
 /// A restarted replica has two summaries for a while, and the newer one counts. `pieces` are sorted by age.
@@ -248,6 +261,18 @@ mod tests {
 
     fn proxy(pod: &str, disconnected_ms: Option<u64>) -> ProxySummary {
         ProxySummary { pod: pod.to_owned(), disconnected_ms, ..ProxySummary::default() }
+    }
+
+    #[test]
+    fn access_digests_come_from_the_leader_and_capabilities_from_all_replicas() {
+        let (access, capabilities) = (Some(Default::default()), Some(CapabilityReport::default()));
+        let follower = ClusterHealthSummary { capabilities, ..ClusterHealthSummary::default() };
+        let leader = ClusterHealthSummary { access, ..follower.clone() };
+        let known = |newest: ClusterHealthSummary| {
+            let merged = merge(vec![piece(0, newest), piece(9, leader.clone())]).unwrap().summary;
+            (merged.access.is_some(), merged.capabilities.is_some())
+        };
+        assert_eq!([known(follower), known(ClusterHealthSummary::default())], [(true, true), (true, false)]);
     }
 
     fn failure(address: &str, count: u64, last_ms: u64) -> CallFailure {

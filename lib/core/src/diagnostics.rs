@@ -1,6 +1,8 @@
 //! The reports of agents and proxies, and the invariant checks. None of it affects a view. The crate `sealane_diagnostics`
 //! draws the conclusions.
 
+pub mod access_digest;
+pub mod capabilities;
 pub mod dependencies;
 pub mod error_prefix;
 pub mod findings;

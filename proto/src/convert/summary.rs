@@ -92,6 +92,8 @@ impl Wire for ClusterHealthSummary {
             agent_errors: self.agent_errors.clone(),
             agent_disks: to_list(&self.agent_disks),
             foreign: to_list(&self.foreign),
+            access: self.access.as_ref().map(Wire::to_wire),
+            capabilities: self.capabilities.as_ref().map(Wire::to_wire),
             route_coverage: self
                 .route_coverage
                 .as_ref()
@@ -103,6 +105,8 @@ impl Wire for ClusterHealthSummary {
         let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
         let recent_requests = optional(m.recent_requests.take(), "recent_requests")?;
         let outside = optional(m.outside.take(), "outside")?;
+        let access = optional(m.access.take(), "access")?;
+        let capabilities = optional(m.capabilities.take(), "capabilities")?;
         let open_connections = optional(m.open_connections.take(), "open_connections")?;
         let dependencies = std::mem::take(&mut m.connection_dependencies);
         check_max_len(&dependencies, MAX_CONNECTION_DEPENDENCIES, "connection_dependencies")?;
@@ -145,6 +149,8 @@ impl Wire for ClusterHealthSummary {
             requests,
             recent_requests,
             outside,
+            access,
+            capabilities,
             open_connections,
             connection_dependencies: list(dependencies, "connection_dependencies")?,
             agent_disks: list(m.agent_disks, "agent_disks")?,

@@ -5,6 +5,8 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use sealane_core::diagnostics::access_digest::{AccessDigest, AccessSummary, ExportAccess, RuleDigests};
+use sealane_core::diagnostics::capabilities::{CapabilityReport, OutdatedProxies, ProxyCapability};
 use sealane_core::diagnostics::dependencies::ConnectionDependency;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
@@ -322,6 +324,8 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 recent_requests: (more_proxies % 2 == 0).then(|| requests.clone()),
                 connection_dependencies: dependencies_of(&requests),
                 open_connections: open_connections_of(&traffic),
+                access: (more_proxies % 2 == 1).then(|| access_of(&traffic)),
+                capabilities: (more_proxies % 3 != 1).then(|| capabilities_of(&proxies, &traffic)),
                 outside: (more_proxies % 3 != 0).then(|| outside_of(&requests)),
                 requests,
                 agent_errors,
@@ -356,6 +360,34 @@ fn open_connections_of(traffic: &[TrafficStats]) -> Option<OpenConnections> {
         }
     }
     Some(all)
+}
+
+fn access_of(traffic: &[TrafficStats]) -> AccessSummary {
+    let exports = traffic.iter().filter_map(|one| {
+        let enforced = RuleDigests {
+            allows: (one.sent % 2 == 0).then(|| [one.sent].into()),
+            denies: [one.received].into(),
+        };
+        let digest =
+            AccessDigest { enforced, with_audited: (one.failures % 2 == 0).then(RuleDigests::default) };
+        let access = ExportAccess {
+            variants: [digest.into()].into(),
+            is_difference_intended: one.connections % 2 == 0,
+        };
+        Some((one.service.clone()?, access))
+    });
+    AccessSummary { exports: exports.collect(), is_all_open: traffic.is_empty(), omitted: 3 }
+}
+
+fn capabilities_of(proxies: &[ProxySummary], traffic: &[TrafficStats]) -> CapabilityReport {
+    let outdated = proxies.iter().map(|proxy| OutdatedProxies {
+        missing: if proxy.behind { ProxyCapability::Drains } else { ProxyCapability::IdentityGrants },
+        role: proxy.role,
+        count: proxy.listen_port.into(),
+        examples: vec![proxy.pod.clone()],
+    });
+    let partial_drains = traffic.iter().filter_map(|one| one.cluster.clone()).collect();
+    CapabilityReport { outdated: outdated.collect(), partial_drains }
 }
 
 fn dependencies_of(requests: &RequestSummary) -> Vec<ConnectionDependency> {

@@ -4,7 +4,10 @@ use super::authz::DeniedCalls;
 use crate::index::IndexedPolicy;
 use sealane_core::name::PodKey;
 use sealane_proto::federation::v1::Hello;
-use sealane_proto::hello::{FEATURE_EGRESS, FEATURE_EGRESS_V2, FEATURE_TRAFFIC_POLICY_V2, has_feature};
+use sealane_proto::hello::{
+    FEATURE_DRAINS, FEATURE_EGRESS, FEATURE_EGRESS_V2, FEATURE_IDENTITY_GRANTS, FEATURE_TRAFFIC_POLICY_V2,
+    has_feature,
+};
 use sealane_proto::required_features;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -63,6 +66,8 @@ impl ProxyStatus {
             FEATURE_TRAFFIC_POLICY_V2,
             FEATURE_EGRESS,
             FEATURE_EGRESS_V2,
+            FEATURE_IDENTITY_GRANTS,
+            FEATURE_DRAINS,
         ]);
         all.filter(|feature| !has_feature(hello, feature)).collect()
     }

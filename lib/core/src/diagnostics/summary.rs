@@ -7,6 +7,8 @@ mod metrics;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
+use super::access_digest::AccessSummary;
+use super::capabilities::CapabilityReport;
 use super::dependencies::ConnectionDependency;
 use super::findings::ConfigFinding;
 use super::foreign::ForeignReport;
@@ -107,6 +109,10 @@ pub struct ClusterHealthSummary {
     pub foreign: Vec<ForeignReport>,
     /// The number of such objects that did not fit.
     pub more_foreign: u32,
+    /// The digests of the exports' access rules. `None` if they are unknown: only the leading replica of an agent since 0.5 sends them.
+    pub access: Option<AccessSummary>,
+    /// The proxies that are too old for drains or identity grants. `None` if the agent itself is.
+    pub capabilities: Option<CapabilityReport>,
 }
 
 /// The disk with the state directory of one agent replica.

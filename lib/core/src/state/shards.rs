@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct ServiceIndex {
     /// The number of services that any cluster exports.
     pub count: usize,
-    /// The exports that are invalid or have no ready endpoint.
+    /// The exports that are invalid, have no ready endpoint, or lack the AccessPolicy that they require themselves.
     unready: OrdSet<(ServiceKey, ClusterId)>,
     /// The services whose valid exports are not all equal.
     differing: OrdSet<ServiceKey>,
@@ -23,7 +23,7 @@ pub struct ServiceIndex {
 }
 
 impl ServiceIndex {
-    /// The services with an export that is invalid, has no ready endpoint, or differs from another.
+    /// The services with an export that is invalid, has no ready endpoint, lacks the policy that it requires, or differs from another.
     #[must_use]
     pub fn irregular(&self) -> BTreeSet<&ServiceKey> {
         self.unready.iter().map(|(service, _)| service).chain(&self.differing).collect()
@@ -128,7 +128,9 @@ impl State {
 }
 
 fn is_unready(shard: &Shard) -> bool {
-    shard.export.spec.is_err() || !shard.endpoints.has_ready()
+    let is_eligible =
+        shard.export.spec.as_ref().is_ok_and(|spec| spec.protection.missing_policy(None).is_none());
+    !is_eligible || !shard.endpoints.has_ready()
 }
 
 fn is_routed(shard: &Shard) -> bool {
