@@ -34,6 +34,7 @@ pub struct FederationHealthSample {
     pub(crate) conflicts: BTreeMap<ServiceKey, i64>,
     /// Exported services without a serving endpoint.
     pub(crate) without_endpoints: BTreeMap<ServiceKey, i64>,
+    pub(crate) drained_clusters: i64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -86,6 +87,7 @@ pub(super) struct FederationGauges {
     reachable: DynamicGaugeFamily<ServerLabel>,
     conflicts: DynamicGaugeFamily<ServiceLabel>,
     empty: DynamicGaugeFamily<ServiceLabel>,
+    drained_clusters: Gauge,
     disk_free: Gauge,
     disk_size: Gauge,
     clock_offset: Gauge<f64, AtomicU64>,
@@ -104,6 +106,11 @@ impl FederationGauges {
         r.register("service_conflicts", help, self.conflicts.family.clone());
         let help = "Exported services with no endpoint that accepts connections";
         r.register("service_without_endpoints", help, self.empty.family.clone());
+        r.register(
+            "drained_clusters",
+            "Clusters that are drained, fully or in part",
+            self.drained_clusters.clone(),
+        );
         let help = "Free space on the disk that holds this server's raft log";
         r.register_with_unit("disk_free", help, Unit::Bytes, self.disk_free.clone());
         let help = "Size of the disk that holds this server's raft log";
@@ -134,6 +141,7 @@ impl FederationGauges {
             .set(&reachable.map(|(id, is)| (ServerLabel { server: id.0 }, i64::from(*is))).collect());
         self.conflicts.set(&by_service(&sample.conflicts));
         self.empty.set(&by_service(&sample.without_endpoints));
+        self.drained_clusters.set(sample.drained_clusters);
         if let Some(own) = &sample.own {
             let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
             self.disk_free.set(number(own.disk_free));
@@ -217,6 +225,7 @@ mod tests {
             own: Some(own),
             conflicts: BTreeMap::from([(service.clone(), 3)]),
             without_endpoints: BTreeMap::from([(service, 1)]),
+            drained_clusters: 2,
         });
         let output = text(&gauges);
         for line in [
@@ -225,6 +234,7 @@ mod tests {
             "server_reachable{server=\"3\"} 0",
             "service_conflicts{service=\"shop/cart\"} 3",
             "service_without_endpoints{service=\"shop/cart\"} 1",
+            "drained_clusters 2",
             "disk_free_bytes 5",
             "clock_offset_seconds -1.5",
         ] {

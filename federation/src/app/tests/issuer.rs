@@ -146,6 +146,43 @@ async fn an_added_cluster_joins_at_any_server_and_again_as_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_joins_with_its_identity_grant_and_drained_and_the_api_shows_both() {
+    let bench = TestServers::new().await;
+    let signer = TestTokenSigner::new("k1");
+    let request = pb::AddClusterRequest {
+        key: admin_key(),
+        name: "east".to_owned(),
+        subject: SUBJECT.to_owned(),
+        issuer: Some(given(&signer, "https://east")),
+        identities: vec!["shop".to_owned()],
+        drained: true,
+        ..Default::default()
+    };
+    bench.admin(1).add_cluster(request).await.unwrap();
+    let get = async |path: &str| serde_json::from_slice::<Value>(&bench.get(1, path).await.1).unwrap();
+    let clusters = get("/api/v1/clusters").await;
+    let added = &clusters["added"][0];
+    assert_eq!((&added["identities"], &added["drained"]), (&json!(["shop"]), &json!(true)));
+
+    let (token, key) = (signer.sign(&claims(&bench, "https://east")), PrivateKey::generate().unwrap());
+    let east = TestMember::of("east", bench.join_by_issuer(1, &token, &key, None).await.unwrap(), &key);
+    let _session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
+    let answer = get("/api/v1/clusters/east").await;
+    let (identities, drain) = (&answer["cluster"]["identities"], &answer["cluster"]["drain"]);
+    assert_eq!(
+        (identities, &drain["keep_percent"], &drain["by"]),
+        (&json!(["shop"]), &json!(0), &Value::Null)
+    );
+    assert_eq!(get("/api/v1/status").await["drains"], json!({"east": drain}));
+    let answer = get("/api/v1/services/shop/cart").await;
+    assert_eq!(
+        (&answer["service"]["owner"], &answer["service"]["exports"][0]["drain"]),
+        (&json!("east"), drain)
+    );
+    bench.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn invalid_token_is_refused_with_its_cause() {
     let bench = TestServers::new().await;
     let (signer, foreign) = (TestTokenSigner::new("k1"), TestTokenSigner::new("k1"));

@@ -142,3 +142,35 @@ async fn readmission_does_not_change_grants() {
     }
     bench.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_gives_its_identity_grant_and_cannot_widen_that_of_a_member() {
+    let bench = TestServers::new().await;
+    let create = async |identities: &[&str]| {
+        let root = bench.servers[&1].serving.pki.root_hash();
+        let (federation, servers) =
+            (bench.servers[&1].serving.federation, vec![bench.servers[&1].address.to_string()]);
+        let token =
+            JoinToken::new(federation, sealane_trust::join_token::TokenKind::Cluster, root, servers).unwrap();
+        let identities = identities.iter().map(|&pattern| pattern.to_owned()).collect();
+        let scope = pb::ClusterScope { name: "east".to_owned(), identities, ..Default::default() };
+        let request = pb::CreateTokenRequest {
+            key: super::harness::admin_key(),
+            secret_hash: token.secret_hash().to_vec(),
+            ttl_s: 60,
+            scope: Some(pb::create_token_request::Scope::Cluster(scope)),
+        };
+        bench.admin(1).create_token(request).await.map(|_| token)
+    };
+    assert_eq!(create(&["Shop"]).await.err().map(|refused| refused.code()), Some(Code::InvalidArgument));
+    let token = create(&["shop"]).await.unwrap();
+    bench.enroll(1, &token, &PrivateKey::generate().unwrap()).await.unwrap();
+    let answer = bench.get(1, "/api/v1/clusters/east").await.1;
+    assert_eq!(
+        serde_json::from_slice::<sealane_api::OneCluster>(&answer).unwrap().cluster.identities,
+        ["shop"]
+    );
+    assert_eq!(create(&["*"]).await.err().map(|refused| refused.code()), Some(Code::AlreadyExists));
+    assert!(create(&[]).await.is_ok(), "a readmission keeps the grant");
+    bench.stop().await;
+}

@@ -42,6 +42,7 @@ impl FederationHealthSample {
             own: collected.servers.get(&me).and_then(|server| server.health.clone()),
             conflicts,
             without_endpoints,
+            drained_clusters: state.clusters.values().map(|cluster| i64::from(cluster.drain.is_some())).sum(),
         }
     }
 }
