@@ -10,6 +10,7 @@ use sealane_core::intern::ArcStr;
 use sealane_core::model::service::Protocol;
 use sealane_core::name::{PodKey, ServiceKey};
 use sealane_core::net::cidr::{self, Cidr};
+use sealane_core::net::udp::is_private;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
@@ -99,13 +100,6 @@ impl HostPort {
     fn listens_at(&self, address: IpAddr) -> bool {
         self.address
             .is_none_or(|own| own == address || own.is_unspecified() && own.is_ipv4() == address.is_ipv4())
-    }
-}
-
-fn is_private(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_private(),
-        IpAddr::V6(address) => address.is_unique_local(),
     }
 }
 

@@ -2,14 +2,23 @@
 
 use super::cidr::Cidr;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 const HTTP3_PORT: u16 = 443;
 /// The ranges from which clusters take the addresses of pods and nodes.
 const PRIVATE_RANGES: [&str; 6] =
     ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "240.0.0.0/4", "fc00::/7"];
 const MULTICAST_RANGES: [&str; 3] = ["224.0.0.0/4", "255.255.255.255/32", "ff00::/8"];
+
+/// Whether an address is in a range from which clusters take the addresses of pods and nodes.
+#[must_use]
+pub fn is_private(address: IpAddr) -> bool {
+    static RANGES: LazyLock<[Cidr; PRIVATE_RANGES.len()]> =
+        LazyLock::new(|| PRIVATE_RANGES.map(|range| range.parse().expect("the constants are valid")));
+    RANGES.iter().any(|range| range.contains(address))
+}
 
 /// A range of ports at a range of addresses. It is written as `192.0.2.0/24:8000-8999`, or `192.0.2.0/24:123` for one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -102,3 +102,11 @@ fn the_ranges_of_nodes_are_exact_in_a_small_cluster_and_cover_a_large_one() {
     };
     assert_eq!([2, 800].map(ranges), [vec!["10.9.0.0/32", "10.9.0.2/32"], vec!["10.9.0.0/21"]]);
 }
+
+#[test]
+fn the_ranges_of_nodes_include_shared_and_reserved_addresses() {
+    let all_addresses = ["100.64.3.4", "100.128.0.1", "240.0.0.9"].map(ip).to_vec();
+    let node = IndexedObject::Node("n1".to_owned(), NodeInfo { all_addresses, ..NodeInfo::default() });
+    let ranges = Vec::from_iter(cluster([node]).node_ranges().iter().map(ToString::to_string));
+    assert_eq!(ranges, ["100.64.3.4/32", "240.0.0.9/32"]);
+}
