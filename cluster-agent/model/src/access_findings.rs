@@ -3,7 +3,7 @@
 //! Invalid policies are not among them, because the source reports those with their files.
 
 use crate::access_status::{check_rules, foreign_only_denies};
-use crate::index::{ClusterIndex, IndexedPolicy, PolicyKey};
+use crate::index::{ClusterIndex, IndexedEgressPolicy, IndexedPolicy, PolicyKey};
 use crate::policy_status::PolicyStatus;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::report::{ObjectReport, ReportEffect, ReportReason};
@@ -35,7 +35,11 @@ pub fn access_findings(
         return Vec::new();
     };
     if !policy.selector.is_empty() && reports.iter().any(|report| report.reason == ReportReason::NoPods) {
-        return Vec::from_iter(without_pods(index, key, policy));
+        let of_scope = reports.iter().filter(|report| report.reason == ReportReason::NotFederated);
+        return without_pods(index, key, policy)
+            .into_iter()
+            .chain(of_scope.filter_map(ObjectReport::finding))
+            .collect();
     }
     let findings = Vec::from_iter(reports.iter().filter_map(ObjectReport::finding));
     let services = if findings.is_empty() { Default::default() } else { index.services_selected_by(key) };
@@ -94,8 +98,17 @@ pub fn rule_warnings(
     reports.iter().filter_map(ObjectReport::finding).chain(foreign_only).collect()
 }
 
+/// The findings about an EgressPolicy that need only the policy.
+#[must_use]
+pub fn egress_warnings(key: &PolicyKey, policy: &IndexedEgressPolicy) -> Vec<ConfigFinding> {
+    let mut status = PolicyStatus::new(format!("EgressPolicy {key}"), policy.generation);
+    status.check_scope(policy.has_federation_scope);
+    status.findings().collect()
+}
+
 fn rule_reports(key: &PolicyKey, policy: &IndexedPolicy) -> Vec<ObjectReport> {
     let mut status = PolicyStatus::new(format!("AccessPolicy {key}"), policy.generation);
+    status.check_scope(policy.has_federation_scope);
     check_rules(&mut status, policy, None);
     status.reports
 }
@@ -131,4 +144,38 @@ fn without_pods(index: &ClusterIndex, key: &PolicyKey, policy: &IndexedPolicy) -
     }
     let is_unused = idle.is_empty() && index.pods_in_scope(key).next().is_some();
     finding(ReportReason::SelectorUnused, cause).filter(|_| is_unused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access_status::{ProxyAccessReports, access_statuses};
+    use crate::index::{IndexChange, IndexedObject};
+    use serde_json::json;
+
+    #[test]
+    fn federation_scope_on_a_policy_points_to_the_requirement() {
+        for (scope, expected) in [("federation", 1), ("cluster", 0)] {
+            let metadata =
+                json!({ "namespace": "shop", "name": "cart", "annotations": { "sealane.dev/scope": scope } });
+            let spec = json!({ "podSelector": { "matchLabels": { "app": "cart" } }, "rules": [] });
+            let object = || serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
+            let (key, access) = IndexedPolicy::reduce(object(), &mut Vec::new()).unwrap();
+            let (_, egress) = IndexedEgressPolicy::reduce(object(), &mut Vec::new()).unwrap();
+            let mut index = ClusterIndex::default();
+            index.apply(IndexChange::Put(IndexedObject::Policy(key.clone(), access.clone())));
+            let statuses =
+                access_statuses(&index, &ProxyAccessReports::default(), &Default::default(), None, None);
+            for findings in [
+                rule_warnings(&key, &access, |_| false),
+                egress_warnings(&key, &egress),
+                access_findings(&index, &key, &statuses[&key].reports),
+            ] {
+                let pointing =
+                    findings.iter().filter(|finding| finding.cause.contains("sealane.dev/require-policy"));
+                assert_eq!(pointing.count(), expected, "{findings:?}");
+            }
+            assert!(rule_findings(&key, &access).is_empty(), "it is no error");
+        }
+    }
 }

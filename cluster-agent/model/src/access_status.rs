@@ -61,6 +61,7 @@ pub fn access_statuses(
 
         let mut status = PolicyStatus::new(format!("AccessPolicy {key}"), policy.generation);
         check_validity(&mut status, policy);
+        status.check_scope(policy.has_federation_scope);
         check_rules(&mut status, policy, domains.as_ref());
         references::check_denies(&mut status);
         let of_rules = status.reports.len();

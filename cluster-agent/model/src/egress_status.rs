@@ -130,6 +130,7 @@ pub fn egress_statuses(
         let check = PolicyCheck { index, key, policy, udp_rules: &udp_rules };
         let mut status = PolicyStatus::new(format!("EgressPolicy {key}"), policy.generation);
         check.validity(&mut status);
+        status.check_scope(policy.has_federation_scope);
         if policy.refuses_endpoints() {
             check.udp_endpoints(&mut status, &udp_endpoints);
         }

@@ -4,6 +4,7 @@ use crate::condition::{ConditionDraft, shorten};
 use crate::truncated_list::TruncatedList;
 use sealane_core::diagnostics::findings::ConfigFinding;
 use sealane_core::diagnostics::report::{ConditionType, ObjectReport, ReportEffect, ReportReason};
+use sealane_route::object::SCOPE_ANNOTATION;
 
 /// The message of [`ReportReason::PrivilegedContainers`].
 pub(crate) fn privileged_message(pods: &TruncatedList) -> String {
@@ -50,6 +51,21 @@ impl PolicyStatus {
         let at = self.reports.len();
         self.reports.push(ObjectReport::new(&self.object, field, reason, effect, message));
         &mut self.reports[at]
+    }
+
+    /// Reports a policy that is marked as federation-wide.
+    pub(crate) fn check_scope(&mut self, has_federation_scope: bool) {
+        if has_federation_scope {
+            let message = "Policies never leave their cluster, so apply it in each. To stop calls to an exporter that lacks an \
+                           AccessPolicy, set sealane.dev/require-policy on the ServiceExport";
+            let field = format!("metadata.annotations[{SCOPE_ANNOTATION}]");
+            self.report(
+                &field,
+                ReportReason::NotFederated,
+                ReportEffect::NotSentToOtherClusters,
+                message.to_owned(),
+            );
+        }
     }
 
     /// Whether a report sets this condition.

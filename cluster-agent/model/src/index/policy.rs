@@ -75,6 +75,8 @@ pub struct IndexedPolicy {
     pub key_sources: BTreeMap<String, KeySource>,
     /// The mTLS mode, if the policy sets one.
     pub mtls: Option<PodMtlsMode>,
+    /// Whether the policy is marked as federation-wide, which has no effect.
+    pub has_federation_scope: bool,
     /// Validation errors, for the policy's author.
     pub errors: Vec<String>,
     /// The policy's generation, if it has one.
@@ -176,7 +178,7 @@ impl ClusterIndex {
         policies.filter(|(_, policy)| selects(policy)).collect()
     }
 
-    fn policies_in<'a>(
+    pub(crate) fn policies_in<'a>(
         &'a self,
         namespace: &Namespace,
     ) -> impl Iterator<Item = (&'a PolicyKey, &'a IndexedPolicy)> {
@@ -296,7 +298,15 @@ impl ClusterIndex {
         let pods = self.pods.iter().filter(|(pod, _)| reaches(&pod.namespace));
         let of_pods = pods.flat_map(|(pod, facts)| self.backing.of_pod(pod, &facts.ips));
         let is_there = |service: &&ServiceKey| reaches(&service.namespace);
-        let services = self.slices_of.keys().filter(is_there).chain(of_pods).cloned().collect();
+        // An export without slices names its policies too.
+        let services = self
+            .slices_of
+            .keys()
+            .chain(self.exports.keys())
+            .filter(is_there)
+            .chain(of_pods)
+            .cloned()
+            .collect();
         AffectedKeys { services, policies: true, ..AffectedKeys::default() }
     }
 }

@@ -473,6 +473,7 @@ async fn strict_mtls_persists_after_pod_deletion() {
         access: None,
         key_sources: Default::default(),
         mtls: Some(PodMtlsMode::Strict),
+        has_federation_scope: false,
         errors: vec![],
         generation: None,
         spec: Arc::default(),

@@ -4,7 +4,7 @@
 
 mod rule;
 
-use super::header::misplaced_labels;
+use super::header::{has_federation_scope, misplaced_labels};
 use super::raw::{describe_spec_errors, parse_selector};
 use super::{AccessPolicyObject, PodLabels, PodSelector, PolicyKey};
 use crate::index::last_applied::spec_with_nulls;
@@ -33,6 +33,8 @@ pub struct IndexedEgressPolicy {
     pub strict: Vec<StrictCheck>,
     /// The allowed destinations.
     pub rules: Arc<[EgressRule]>,
+    /// Whether the policy is marked as federation-wide, which has no effect.
+    pub has_federation_scope: bool,
     /// Validation errors, for the policy's author.
     pub errors: Vec<String>,
     /// The policy's generation, if it has one.
@@ -79,6 +81,7 @@ impl IndexedEgressPolicy {
             mode,
             strict,
             rules: if found.is_empty() { rules.into() } else { Arc::default() },
+            has_federation_scope: has_federation_scope(&meta),
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
             spec: spec_json,

@@ -3,6 +3,7 @@
 
 use crate::index::{FieldError, FieldErrors};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_route::object::SCOPE_ANNOTATION;
 use sealane_route::spec::NO_VALUE_ERROR;
 use serde_json::{Map, Value};
 
@@ -56,6 +57,12 @@ pub fn header_errors(object: &Map<String, Value>) -> FieldErrors {
         }
     }
     field_errors
+}
+
+/// Whether the policy has the annotation that makes a route federation-wide.
+pub(super) fn has_federation_scope(meta: &ObjectMeta) -> bool {
+    let scope = meta.annotations.as_ref().and_then(|annotations| annotations.get(SCOPE_ANNOTATION));
+    scope.is_some_and(|scope| scope.trim().eq_ignore_ascii_case("federation"))
 }
 
 /// Finds labels and annotations of an AccessPolicy that look like a misplaced field, such as `namespace` or `mtls`, where

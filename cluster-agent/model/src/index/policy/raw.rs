@@ -1,6 +1,6 @@
 //! Parses user-written AccessPolicies. An API server rejects most of these errors, but manifest files may contain anything.
 
-use super::header::misplaced_labels;
+use super::header::{has_federation_scope, misplaced_labels};
 use super::invalid::may_hold_deny;
 use super::rule::RuleParser;
 use super::target::check_target_ref;
@@ -69,6 +69,7 @@ impl IndexedPolicy {
             access: rules.map(access).map(Arc::new),
             key_sources: rule_parser.key_sources,
             mtls,
+            has_federation_scope: has_federation_scope(&meta),
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
             spec: spec_json,

@@ -72,6 +72,7 @@ fn a_policy_says_who_may_call() {
         access: Some(Arc::new(AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Audit, rules })),
         key_sources: BTreeMap::new(),
         mtls: Some(PodMtlsMode::Strict),
+        has_federation_scope: false,
         errors: vec![],
         generation: Some(3),
         spec: spec.to_string().into(),

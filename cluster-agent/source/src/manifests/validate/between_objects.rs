@@ -2,7 +2,7 @@
 
 use super::{InputObject, ValidatedObject, field_error};
 use crate::manifests::documents::ParsedDocument;
-use sealane_agent_model::access_findings::rule_warnings;
+use sealane_agent_model::access_findings::{egress_warnings, rule_warnings};
 use sealane_agent_model::index::{FieldError, IndexedObject};
 use sealane_agent_model::routing::check_offline;
 use sealane_route::object::RoutingObject;
@@ -16,7 +16,7 @@ pub(super) fn check(objects: &[InputObject<'_>], validated: &mut [ValidatedObjec
     check_access_rules(objects, validated);
 }
 
-/// Warns about rules that match nobody. That depends on the trust domains of the ForeignMeshes.
+/// Warns about policies with a scope, and about rules that match nobody, which depends on the trust domains of the ForeignMeshes.
 fn check_access_rules(objects: &[InputObject<'_>], validated: &mut [ValidatedObject]) {
     let foreign = BTreeSet::from_iter(objects.iter().filter_map(|object| match &object.parsed {
         ParsedDocument::Valid(IndexedObject::ForeignMesh(_, mesh), _) => {
@@ -25,14 +25,19 @@ fn check_access_rules(objects: &[InputObject<'_>], validated: &mut [ValidatedObj
         _ => None,
     }));
     for (object, validated) in objects.iter().zip(validated) {
-        if let ParsedDocument::Valid(IndexedObject::Policy(key, policy), _) = &object.parsed
-            && validated.errors.as_ref().is_some_and(Vec::is_empty)
-        {
-            let warnings = rule_warnings(key, policy, |domain| foreign.contains(domain));
-            validated
-                .warnings
-                .extend(warnings.into_iter().map(|finding| object.text.locate(field_error(finding))));
-        }
+        let warnings = match &object.parsed {
+            _ if !validated.errors.as_ref().is_some_and(Vec::is_empty) => continue,
+            ParsedDocument::Valid(IndexedObject::Policy(key, policy), _) => {
+                rule_warnings(key, policy, |domain| foreign.contains(domain))
+            }
+            ParsedDocument::Valid(IndexedObject::EgressPolicy(key, policy), _) => {
+                egress_warnings(key, policy)
+            }
+            _ => continue,
+        };
+        validated
+            .warnings
+            .extend(warnings.into_iter().map(|finding| object.text.locate(field_error(finding))));
     }
 }
 
