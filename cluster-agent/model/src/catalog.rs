@@ -6,6 +6,7 @@
 mod endpoints;
 mod exit;
 mod labels;
+mod protection;
 
 pub use endpoints::{ExportBackend, endpoint_id, locality_of};
 pub use exit::{AllowedExternal, EXIT_ADDRESS, ExitRejection, ExportedExit, InvalidAllowedExternal};
@@ -177,7 +178,7 @@ impl LocalCatalog {
     pub fn update(&mut self, index: &ClusterIndex, own: &LocalCluster, touched: &AffectedKeys) -> bool {
         let mut changed = false;
         for key in touched.services.union(&self.affected_exits(index, touched)) {
-            let made = index.exports.get(key).map(|export| build_shard(index, own, key, export));
+            let made = index.exports.get(key).map(|export| build_shard(index, own, self, key, export));
             let (made, errors) = made.unzip();
             changed |= shared_map::set(&mut self.shards, key, made);
             let errors = errors.filter(|diagnostics| !diagnostics.is_empty());
@@ -245,6 +246,7 @@ struct ExportDiagnostics {
 fn build_shard(
     index: &ClusterIndex,
     own: &LocalCluster,
+    before: &LocalCatalog,
     key: &ServiceKey,
     export: &ServiceExport,
 ) -> (ExportShard, String) {
@@ -281,6 +283,7 @@ fn build_shard(
         };
         report_over_limit("endpoints", backends.len(), limit.endpoints, &mut diagnostics);
         endpoints::truncate_backends(&mut backends, limit.endpoints as usize);
+        *spec.protection = protection::of_export(index, before, (key, export), &backends, &mut diagnostics);
     }
     let ExportDiagnostics { errors, notes } = diagnostics;
     let error_text = errors.join("; ");

@@ -10,6 +10,7 @@ mod gateway_ports;
 mod per_proxy;
 mod pod_access;
 mod pod_egress;
+mod required_policy;
 mod sent_rules;
 mod source_workloads;
 mod status;
@@ -23,6 +24,7 @@ pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
 pub use pod_access::SentPodAccess;
 pub use pod_egress::PodEgress;
+pub use required_policy::RequiredPolicy;
 pub use sent_rules::SentRules;
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus, RuleVersion};
@@ -142,6 +144,8 @@ pub struct InboundService {
     pub foreign_callers: Vec<String>,
     /// Set if the service is an exit.
     pub exit: Option<Arc<ExportedExit>>,
+    /// Set if the service requires an AccessPolicy.
+    pub required_policy: Option<RequiredPolicy>,
 }
 
 /// One port of an inbound service.
@@ -352,7 +356,10 @@ impl SharedProxyConfig {
             let made = catalog.shards.get(service).and_then(|shard| {
                 let strict = is_strict(&cached_view.items, service);
                 let serves = |backend: &ExportBackend| !(strict && backend.endpoint.stray);
-                per_proxy::inbound(service, shard, importers(own, cached_view, service), serves)
+                let inbound =
+                    per_proxy::inbound(service, shard, importers(own, cached_view, service), serves)?;
+                let status = cached_view.export(service).map(AsRef::as_ref);
+                Some(inbound.with_required_policy(RequiredPolicy::of(shard, status)))
             });
             differs |= shared_map::set(&mut next.inbound, service, made);
         }
@@ -385,6 +392,8 @@ impl SharedProxyConfig {
         let ProxyConfigInputs { own, cached_view, catalog, verdicts, foreign } = *inputs;
         let current = |service: &ServiceKey| {
             let import = apply_lane_verdicts(inputs.import(service)?, verdicts);
+            let required = self.inbound.get(service).and_then(|inbound| inbound.required_policy.as_ref());
+            let import = required_policy::apply_to_import(import, &own.cluster, required);
             Some(with_local_endpoints(
                 &import,
                 own,

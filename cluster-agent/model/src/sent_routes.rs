@@ -19,6 +19,7 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::{FEATURE_GATEWAY_PORTS, FEATURE_REQUEST_POLICIES, FEATURE_ROUTES, has_feature};
+use sealane_route::access::AccessTable;
 use sealane_route::object::{Target, TargetKind};
 use sealane_route::table::Backend;
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +97,12 @@ impl SentRoutes {
     #[must_use]
     pub fn policy_imports(&self) -> &BTreeSet<ServiceKey> {
         &self.policy_imports
+    }
+
+    /// The policies with which a sidecar serves an export that requires one; `None` if it serves no such export.
+    #[must_use]
+    pub fn required_access(&self) -> Option<&AccessTable> {
+        self.config.required_access()
     }
 
     /// Sets these imports for the next delta. Returns whether they changed.

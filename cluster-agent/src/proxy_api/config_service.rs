@@ -402,8 +402,9 @@ impl ConfigService {
                 .flatten();
             let gateway_drain_s = *drain.borrow_and_update();
             let drain_changed = std::mem::replace(&mut sent_drain, gateway_drain_s) != gateway_drain_s;
-            let access_changed = self.update_pod_access(proxy, translation.as_deref(), &mut pod_access)?
-                | authorizers.refresh();
+            let access_changed =
+                self.update_pod_access(proxy, translation.as_deref(), &last_sent, &mut pod_access)?
+                    | authorizers.refresh();
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
             let local = self.local_calls_delta(proxy, &now);
             let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
@@ -485,6 +486,7 @@ impl ConfigService {
         &self,
         proxy: &ConnectedProxy,
         ingress: Option<&IngressState>,
+        items: &SentRoutes,
         sent: &mut SentPodAccess,
     ) -> Result<bool, Refusal> {
         if let ProxyConfigRole::Ingress { gateway, .. } = &proxy.role
@@ -493,7 +495,8 @@ impl ConfigService {
             return Ok(sent.set_own(access));
         }
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let changed = sent.update(&index, &proxy.role, &proxy.unlisted_pods.borrow());
+        let changed =
+            sent.update(&index, &proxy.role, &proxy.unlisted_pods.borrow(), items.required_access());
         match &proxy.role {
             // A first delta without the pod's policies would replace those that the sidecar has.
             ProxyConfigRole::Sidecar(Some(pod)) if !sent.has_own() => {
@@ -588,6 +591,7 @@ impl ConfigService {
             hello::FEATURE_PROXY_ERRORS,
             hello::FEATURE_DENY_RULES,
             hello::FEATURE_EGRESS,
+            hello::FEATURE_IDENTITY_GRANTS,
         ];
         hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {

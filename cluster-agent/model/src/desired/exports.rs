@@ -3,6 +3,7 @@
 use super::DesiredInputs;
 use crate::catalog::{ExportShard, validity};
 use crate::condition::{Condition, ConditionDraft, with_notes};
+use crate::proxy_config::RequiredPolicy;
 use sealane_core::diagnostics::error_prefix::EXPORT_REFUSED_PREFIX;
 use sealane_core::model::service::{InvalidExportReason, Protocol};
 use sealane_core::name::ServiceKey;
@@ -21,6 +22,7 @@ enum ExportReason {
     InvalidServiceType,
     NotValid,
     Failed,
+    MissingPolicy,
     Exported,
     Unconfirmed,
     NoConflicts,
@@ -34,6 +36,7 @@ impl ExportReason {
             Self::InvalidServiceType => ("Valid", "False", "InvalidServiceType"),
             Self::NotValid => ("Ready", "False", "Pending"),
             Self::Failed => ("Ready", "False", "Failed"),
+            Self::MissingPolicy => ("Ready", "False", "MissingPolicy"),
             Self::Exported => ("Ready", "True", "Exported"),
             Self::Unconfirmed => ("Ready", "Unknown", "Pending"),
             Self::NoConflicts => ("Conflict", "False", "NoConflicts"),
@@ -71,7 +74,10 @@ pub fn conditions(
         previous => previous.map(|previous| previous.observed_generation),
     };
     let ready = ready(sources, service, shard, status);
-    let ready = match about("Ready").filter(|_| ready.status != "Unknown") {
+    // The agent knows of a missing policy without the servers.
+    let is_local = RequiredPolicy::of(shard, status).is_some_and(|required| required.is_missing);
+    let generation = if is_local { Some(shard.generation) } else { about("Ready") };
+    let ready = match generation.filter(|_| ready.status != "Unknown") {
         Some(generation) => (ready, generation),
         None => (pending(), shard.generation),
     };
@@ -119,6 +125,17 @@ fn ready(
     if let Some(refusal) = sources.refused.get(service) {
         return ExportReason::Failed.draft(noted(refusal.message.clone()));
     }
+    let required = RequiredPolicy::of(shard, status);
+    let unshared = status.and_then(|status| unshared_requirement_note(shard, status));
+    if let Some(RequiredPolicy { name, is_missing: true }) = &required {
+        let mut message = format!(
+            "this cluster gets no calls to the import until it has a valid AccessPolicy {}/{name} with rules, in Enforce mode, \
+             that selects all endpoints of the Service",
+            service.namespace
+        );
+        message.extend(unshared);
+        return ExportReason::MissingPolicy.draft(noted(message));
+    }
     match status.map(|s| &s.ready) {
         Some(Ok(())) => {
             let importers = status.map_or(0, |s| s.importers.len());
@@ -127,14 +144,28 @@ fn ready(
                 message.extend(stray_endpoints_note(sources, shard));
             }
             message.extend(non_tcp_ports_note(shard));
+            message.extend(unshared);
             ExportReason::Exported.draft(noted(message))
         }
         // Report the export as pending, not failed: the servers rejected an older, invalid version of the Service, and the
         // corrected one is on its way to them.
         Some(Err(refusal)) if refusal.code == RefusalCode::Invalid => pending(),
+        // The required policy has arrived, and the servers do not know it yet.
+        Some(Err(refusal)) if refusal.code == RefusalCode::Forbidden && required.is_some() => pending(),
         Some(Err(refusal)) => ExportReason::Failed.draft(refusal.message.clone()),
         None => pending(),
     }
+}
+
+/// A note that the policy which this export requires does not bind the other exporters.
+fn unshared_requirement_note(shard: &ExportShard, status: &ExportStatus) -> Option<String> {
+    let own = shard.export.spec.as_ref().ok()?.protection.required_policy.as_ref()?;
+    let cause = match &status.required_policy {
+        Some(shared) if shared == own => return None,
+        Some(shared) => format!("the service's owner requires the AccessPolicy {shared}"),
+        None => "another cluster owns the service and must set it, or the servers need an upgrade and raise-version".to_owned(),
+    };
+    Some(format!("; sealane.dev/require-policy has no effect on other clusters: {cause}"))
 }
 
 /// A note that lists the export's endpoint addresses that gateways refuse to connect to, because they belong to no pod and
@@ -213,6 +244,38 @@ mod tests {
         let expected =
             format!("{usual}; the gateways do not connect to 10.1.0.1: no pod here has such an address, ");
         assert!(listed(true, true).starts_with(&expected), "{}", listed(true, true));
+    }
+
+    #[test]
+    fn ready_condition_names_a_missing_policy_and_a_requirement_without_effect() {
+        let ready = |own: Option<&str>, of_service: Option<&str>, enforced: &[&str]| {
+            let (service, mut shard) =
+                (testing::name::<ServiceKey>("shop/cart"), testing::shard(&["cart-0"]));
+            shard.generation = None;
+            let protection = &mut shard.export.spec.as_mut().unwrap().protection;
+            protection.required_policy = own.map(str::to_owned);
+            protection.enforced_policies = enforced.iter().map(|name| (*name).to_owned()).collect();
+            let ViewItem::Export(mut status) = testing::exported("shop/cart", &["west"]) else { panic!() };
+            Arc::make_mut(&mut status).required_policy = of_service.map(str::to_owned);
+            let exports = testing::held(1, vec![ViewItem::Export(status)]).items;
+            let (ready, _) =
+                conditions(&DesiredInputs { exports, ..DesiredInputs::default() }, &service, &shard, &[])
+                    .remove(1);
+            (ready.reason.clone(), ready.message.contains("has no effect on other clusters"))
+        };
+        for (own, of_service, enforced, reason, is_unshared) in [
+            (None, Some("a"), &[][..], "MissingPolicy", false),
+            (Some("a"), None, &[], "MissingPolicy", true),
+            (Some("a"), Some("a"), &["a"], "Exported", false),
+            (Some("a"), None, &["a"], "Exported", true),
+            (Some("a"), Some("b"), &["a", "b"], "Exported", true),
+        ] {
+            assert_eq!(
+                ready(own, of_service, enforced),
+                (reason.to_owned(), is_unshared),
+                "{own:?} {of_service:?}"
+            );
+        }
     }
 
     #[test]

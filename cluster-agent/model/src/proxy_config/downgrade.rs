@@ -1,6 +1,7 @@
 //! Rewrites a delta for an older proxy. Pure. No other code changes a message because of what its proxy cannot read.
 //!
-//! Invariant: the downgraded delta admits no caller that the original one excludes.
+//! Invariant: the downgraded delta admits no caller that the original one excludes. The exception is an identity grant, which
+//! an older proxy could keep only by refusing the whole cluster. `sealane status` names such proxies instead.
 //!
 //! A stream computes some parts only for a proxy that has their feature: routes, rate limits, gateway ports, local calls, key sets
 //! and authorizers. Those parts need no downgrade.
@@ -11,10 +12,11 @@ use sealane_proto::agent::v1::{
     AccessPolicy, DrainedCluster, Mtls, Outbound, ProxyDelta, ProxyItemKey, Routing, local_destination,
 };
 use sealane_proto::compat::{downgrade_import, is_short};
+use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::{
-    FEATURE_DENY_RULES, FEATURE_DRAINS, FEATURE_EGRESS, FEATURE_LONG_NAMES, FEATURE_TRAFFIC_POLICY_V2,
-    has_feature,
+    FEATURE_DENY_RULES, FEATURE_DRAINS, FEATURE_EGRESS, FEATURE_IDENTITY_GRANTS, FEATURE_LONG_NAMES,
+    FEATURE_TRAFFIC_POLICY_V2, has_feature,
 };
 use sealane_proto::required_features::{WITH_CAPTURE, is_enforced, of_enforced};
 use sealane_proto::types::v1::{Candidate, Protocol};
@@ -28,6 +30,9 @@ pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
     }
     if !has_feature(proxy, FEATURE_DRAINS) {
         mark_drained_candidates(delta);
+    }
+    if !has_feature(proxy, FEATURE_IDENTITY_GRANTS) {
+        refuse_peers_without_identities(delta);
     }
     if !has_feature(proxy, FEATURE_EGRESS) {
         delta.own_egress = None;
@@ -115,6 +120,15 @@ fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool
     is_unsupported
 }
 
+/// A cluster whose identity grant is empty has no legitimate caller, so a proxy without grants can refuse it as a whole.
+fn refuse_peers_without_identities(delta: &mut ProxyDelta) {
+    for item in &mut delta.upserts {
+        if let Some(Kind::Peer(peer)) = &mut item.kind {
+            peer.imports_from_us &= !field::identity_patterns(peer.identities.take()).is_empty();
+        }
+    }
+}
+
 /// A proxy without drains follows those that take all calls of all TCP ports, because their candidates become a last resort.
 fn mark_drained_candidates(delta: &mut ProxyDelta) {
     for item in &mut delta.upserts {
@@ -178,11 +192,12 @@ fn remove_long_cluster_names(delta: &mut ProxyDelta) {
     delta.upserts.retain_mut(|item| match &mut item.kind {
         Some(Kind::Outbound(outbound)) => {
             let Some(import) = &mut outbound.import else { return true };
-            let has_exporters = downgrade_import(import);
-            if !has_exporters {
+            // An import whose exporters all lack the required policy keeps its address.
+            let is_kept = import.clusters.is_empty() | downgrade_import(import);
+            if !is_kept {
                 removed_imports.extend(import.service.clone());
             }
-            has_exporters
+            is_kept
         }
         Some(Kind::Inbound(inbound)) => {
             inbound.importers.retain(|name| is_short(name));

@@ -8,6 +8,7 @@ use crate::catalog::{ExportBackend, ExportShard};
 use crate::shared_map::{self, SharedMap};
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_core::name::{ClusterName, PodKey, ServiceKey};
+use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -173,6 +174,14 @@ impl SentProxyConfig {
         inbound.map(ProxyConfigItem::Inbound)
     }
 
+    /// The policies with which a sidecar serves an export that requires one; `None` if it serves no such export.
+    pub(crate) fn required_access(&self) -> Option<&AccessTable> {
+        let is_met =
+            |export: &&InboundService| export.required_policy.as_ref().is_some_and(|it| !it.is_missing);
+        let ports = self.pod_services.values().filter(is_met).flat_map(|export| &export.ports);
+        ports.flat_map(|port| &port.targets).map(|target| &target.access).next()
+    }
+
     fn diff_pod_services(
         &mut self,
         pod: &PodKey,
@@ -215,7 +224,10 @@ fn inbound_for_pod(common: &SharedProxyConfig, service: &ServiceKey, pod: &PodKe
     if !shard.backends.values().any(backed) {
         return None;
     }
-    inbound(service, shard, whole.importers.clone(), backed)
+    Some(
+        inbound(service, shard, whole.importers.clone(), backed)?
+            .with_required_policy(whole.required_policy.clone()),
+    )
 }
 
 #[derive(Default)]
@@ -290,5 +302,6 @@ pub(super) fn inbound(
         without_sessions,
         foreign_callers: shard.foreign_callers.clone(),
         exit,
+        required_policy: None,
     })
 }

@@ -6,7 +6,7 @@ use crate::index::ClusterIndex;
 use crate::index::policy::{PodMtlsMode, PolicySubject};
 use sealane_core::name::PodUid;
 use sealane_proto::agent::v1 as wire;
-use sealane_route::access::AccessTable;
+use sealane_route::access::{AccessTable, PolicyMode};
 
 /// What one proxy is told about the policies of pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,7 +41,16 @@ impl SentPodAccess {
     /// Reads the current policies. Returns whether they changed.
     ///
     /// The application of a deleted pod may still run, so its proxy keeps the last policies. Only a gateway gets `unlisted_pods`.
-    pub fn update(&mut self, index: &ClusterIndex, role: &ProxyConfigRole, unlisted_pods: &[String]) -> bool {
+    ///
+    /// `required` are the pod's policies in an export that requires one. The index can be ahead of the exports, so a sidecar keeps
+    /// these until its exports reflect the loss of one. It would otherwise serve the import without the policy for a moment.
+    pub fn update(
+        &mut self,
+        index: &ClusterIndex,
+        role: &ProxyConfigRole,
+        unlisted_pods: &[String],
+        required: Option<&AccessTable>,
+    ) -> bool {
         let mut now =
             SentPodAccess { sent_egress: self.sent_egress.clone(), ..SentPodAccess::new(self.uid.clone()) };
         match role {
@@ -60,7 +69,11 @@ impl SentPodAccess {
                     return false;
                 };
                 now.mtls = index.mtls_of(&key.namespace, pod).map(|(_, mtls)| mtls);
-                now.own = Some(index.access_to(&key.namespace, Some(pod)));
+                let latest = index.access_to(&key.namespace, Some(pod));
+                let loses_policy = |required: &&AccessTable| {
+                    enforced_names(required).any(|name| !enforced_names(&latest).any(|kept| kept == name))
+                };
+                now.own = Some(required.filter(loses_policy).cloned().unwrap_or(latest));
                 now.egress = PodEgress::of(index, &key.namespace, &pod.labels);
             }
         }
@@ -95,4 +108,8 @@ impl SentPodAccess {
                 Some(wire::UnlistedAccess { pods: pods.collect(), policies: list.to_wire() });
         }
     }
+}
+
+fn enforced_names(table: &AccessTable) -> impl Iterator<Item = &String> {
+    table.policies().iter().filter(|policy| policy.mode == PolicyMode::Enforce).map(|policy| &policy.name)
 }

@@ -87,6 +87,10 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         without_sessions: value.without_sessions,
         foreign_callers: value.foreign_callers.clone(),
         exit: value.exit.as_deref().map(exit),
+        required_policy: value.required_policy.as_ref().map(|required| wire::RequiredPolicy {
+            name: required.name.clone(),
+            is_missing: required.is_missing,
+        }),
     }
 }
 

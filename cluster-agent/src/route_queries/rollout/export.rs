@@ -4,7 +4,7 @@
 use super::{RolloutInputs, generation, local_object, manifest, pending, rejected};
 use sealane_agent_model::catalog::{ExportShard, exported_metadata};
 use sealane_agent_model::index::ServiceExport;
-use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_agent_model::proxy_config::{RequiredPolicy, SharedProxyConfig};
 use sealane_api::agent_routes::{ExportSettings, ImportSettings, ObjectRollout, Obstacle, RoutingDocument};
 use sealane_core::model::service::InvalidExportReason;
 use sealane_core::name::ServiceKey;
@@ -23,7 +23,8 @@ pub(super) fn check(
                 export == ServiceExport { created: export.created, generation: export.generation, ..wanted }
             })
         };
-        let obstacle = obstacle(key, &export, inputs.config.catalog.shards.get(key).map(AsRef::as_ref));
+        let obstacle = obstacle(key, &export, inputs.config.catalog.shards.get(key).map(AsRef::as_ref))
+            .or_else(|| missing_policy(inputs.config, key));
         local_object(generation(export.generation), document.spec.as_ref().is_none_or(is_same), obstacle)
     });
     let current = ProxySettings::of(inputs.config, key);
@@ -38,6 +39,7 @@ struct ProxySettings {
     import: Option<ImportSettings>,
     without_sessions: bool,
     foreign_callers: Vec<String>,
+    required_policy: Option<RequiredPolicy>,
 }
 
 impl ProxySettings {
@@ -49,8 +51,18 @@ impl ProxySettings {
             import: config.outbound.get(key).map(|outbound| ImportSettings::from(&*outbound.import)),
             without_sessions: shard.is_some_and(|shard| shard.without_sessions),
             foreign_callers: shard.map(|shard| shard.foreign_callers.clone()).unwrap_or_default(),
+            required_policy: config.inbound.get(key).and_then(|inbound| inbound.required_policy.clone()),
         }
     }
+}
+
+fn missing_policy(config: &SharedProxyConfig, key: &ServiceKey) -> Option<Obstacle> {
+    let required =
+        config.inbound.get(key)?.required_policy.as_ref().filter(|required| required.is_missing)?;
+    Some(pending(format!(
+        "the required AccessPolicy {}/{} does not protect its endpoints",
+        key.namespace, required.name
+    )))
 }
 
 /// Why the proxies' configuration does not have all of `export`.
@@ -72,6 +84,7 @@ fn obstacle(key: &ServiceKey, export: &ServiceExport, shard: Option<&ExportShard
     };
     let is_current = (&spec.labels, &spec.annotations) == (&labels, &annotations)
         && shard.export.importers == export.importers
+        && spec.protection.required_policy == export.required_policy
         && (shard.without_sessions, &shard.foreign_callers)
             == (export.without_sessions, &export.foreign_callers);
     (!is_current).then(|| pending("its agent exports another version"))

@@ -133,3 +133,27 @@ fn legacy_proxy_sees_no_long_cluster_names() {
     };
     assert_eq!(delta, expected);
 }
+
+#[test]
+fn proxy_without_identity_grants_refuses_only_a_cluster_with_an_empty_grant() {
+    for (patterns, imports) in [(&["shop"][..], true), (&["shop", "!*"], false)] {
+        let identities = Some(sealane_proto::types::v1::Namespaces { names: texts(patterns) });
+        let peer = |identities, imports_from_us| ProxyDelta {
+            upserts: vec![ProxyItem {
+                kind: Some(Kind::Peer(TrustedPeer { identities, imports_from_us, ..Default::default() })),
+            }],
+            ..Default::default()
+        };
+        assert_eq!(downgraded(peer(identities, true), 0), peer(None, imports), "{patterns:?}");
+    }
+}
+
+#[test]
+fn legacy_proxy_keeps_an_import_without_exporters() {
+    let outbound = Outbound { import: Some(import("cart", &[])), ..Default::default() };
+    let delta = ProxyDelta {
+        upserts: vec![ProxyItem { kind: Some(Kind::Outbound(outbound)) }],
+        ..Default::default()
+    };
+    assert_eq!(downgraded(delta.clone(), 0), delta);
+}
