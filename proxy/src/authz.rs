@@ -45,6 +45,9 @@ pub(crate) enum AuthzError {
     /// The caller's cluster does not import the service.
     #[error("cluster {0} does not import this service")]
     NotAnImporter(ClusterName),
+    /// The caller's cluster may not issue identities of this namespace.
+    #[error("the namespace of {0} is outside its cluster's identity grant")]
+    OutsideGrant(SpiffeId),
     /// A member called like a foreign caller, or the reverse, or the export does not name the foreign caller.
     #[error("{0} is not among the callers that the export names")]
     ForeignCallerDenied(SpiffeId),
@@ -53,7 +56,8 @@ pub(crate) enum AuthzError {
 /// Authorizes an identity, and returns its cluster.
 ///
 /// # Errors
-/// Fails if the trust domain is unknown, the cluster is not an importer, or the identity is a gateway's own.
+/// Fails if the trust domain is unknown, the cluster is not an importer, or the identity is a gateway's own or outside the cluster's
+/// identity grant.
 pub(crate) fn authorize<'a>(
     domains: &'a PeersByDomain,
     filter: &CallerFilter,
@@ -66,6 +70,7 @@ pub(crate) fn authorize<'a>(
         CallerFilter::Foreign(patterns) if cluster.is_foreign && patterns.iter().any(is_named) => true,
         CallerFilter::Foreign(_) => return Err(AuthzError::ForeignCallerDenied(peer.clone())),
         _ if cluster.is_foreign => return Err(AuthzError::ForeignCallerDenied(peer.clone())),
+        _ if cluster.exceeds_grant(peer) => return Err(AuthzError::OutsideGrant(peer.clone())),
         CallerFilter::AnyPeer => true,
         CallerFilter::Importers(_) if peer.caller().is_none() => {
             return Err(AuthzError::NoCaller(peer.clone()));
@@ -83,6 +88,7 @@ pub(crate) fn imports(cluster: &PeerCluster, importers: &BTreeSet<ClusterName>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::state::NamespaceGrant;
     use tokio_util::sync::CancellationToken;
 
     fn peer(name: &str, own: bool, imports_from_us: bool) -> (TrustDomain, Arc<PeerCluster>) {
@@ -96,6 +102,10 @@ mod tests {
             imports_from_us,
             own,
             is_foreign: name.starts_with("foreign"),
+            identities: match name {
+                "test" => NamespaceGrant { namespaces: vec!["shop*".to_owned(), "!shop-admin".to_owned()] },
+                _ => NamespaceGrant::all(),
+            },
             probes: Vec::new(),
             removed: CancellationToken::new(),
         };
@@ -123,6 +133,30 @@ mod tests {
             "spiffe://foreign.test/sealane/gateway/ns/shop/sa/web",
         ] {
             assert!(!admits(&importers, id) && !admits(&CallerFilter::AnyPeer, id), "{id}");
+        }
+    }
+
+    #[test]
+    fn identity_grant_limits_callers_and_servers_but_not_probes() {
+        let (domain, cluster) = peer("test", false, true);
+        let domains = PeersByDomain::from([(domain, Arc::clone(&cluster))]);
+        let importers = CallerFilter::Importers([cluster.name.clone()].into());
+        // Whether the identity may call, probe, serve in `shop`, and serve in `billing`.
+        for (path, expected) in [
+            ("ns/shop/sa/web", [true; 4]),
+            ("sealane/gateway/ns/shop-eu/sa/web", [true; 4]),
+            ("ns/billing/sa/web", [false; 4]),
+            ("ns/shop-admin/sa/web", [false; 4]),
+            ("sealane/gateway/ns/billing/sa/web", [false; 4]),
+            ("sealane/gateway", [false, true, true, false]),
+            ("sealane/agent", [false, true, false, false]),
+            ("ns/shop/sa/web/ns/billing/sa/web", [false, true, false, false]),
+        ] {
+            let id = SpiffeId::parse(&format!("spiffe://test.test/{path}")).unwrap();
+            let [calls, probes] =
+                [&importers, &CallerFilter::AnyPeer].map(|it| authorize(&domains, it, &id).is_ok());
+            let [shop, billing] = ["shop", "billing"].map(|it| cluster.may_serve(&id, &it.parse().unwrap()));
+            assert_eq!([calls, probes, shop, billing], expected, "{path}");
         }
     }
 

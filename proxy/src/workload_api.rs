@@ -145,10 +145,11 @@ fn svid_response(context: &ProxyContext) -> Option<wire::X509svidResponse> {
     Some(wire::X509svidResponse { svids: vec![svid], federated_bundles })
 }
 
-/// The trusted roots of each peer's trust domain.
+/// The trusted roots of each peer's trust domain. A bundle cannot express an identity grant, so a peer that has one is left out.
 fn bundles(context: &ProxyContext) -> BTreeMap<String, Vec<u8>> {
     let (snapshot, now) = (context.current.load(), clock::now());
-    let bundles = snapshot.peers.values().filter_map(|peer| peer.bundle.as_ref()).map(|bundle| {
+    let unrestricted = snapshot.peers.values().filter(|peer| peer.identities.is_all());
+    let bundles = unrestricted.filter_map(|peer| peer.bundle.as_ref()).map(|bundle| {
         let roots: Vec<u8> = bundle.roots_at(now).flat_map(|root| root.iter().copied()).collect();
         (format!("spiffe://{}", bundle.trust_domain()), roots)
     });
@@ -158,8 +159,9 @@ fn bundles(context: &ProxyContext) -> BTreeMap<String, Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::role::tests::context;
+    use crate::config::items::ConfigItem;
     use crate::role::tests::wait::WAIT_TIMEOUT;
+    use crate::role::tests::{TestCluster, TestProxy, context};
     use std::os::fd::AsFd;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
@@ -170,6 +172,14 @@ mod tests {
 
     fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
         [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn application_gets_no_bundle_of_a_cluster_with_an_identity_grant() {
+        let (east, west) = (TestCluster::new("east"), TestCluster::new("west"));
+        let mut proxy = TestProxy::new(&east, "ns/shop/sa/web");
+        proxy.apply(vec![ConfigItem::Peer(east.peer(true)), west.granted(&["shop"])]);
+        assert_eq!(Vec::from_iter(bundles(&proxy.context).into_keys()), ["spiffe://east.test"]);
     }
 
     #[tokio::test]

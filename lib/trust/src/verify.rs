@@ -111,6 +111,9 @@ pub enum VerifyError {
     /// The peer is authenticated, but the policy does not accept its identity.
     #[error("the peer is {0}, which is not accepted here")]
     WrongIdentity(sealane_core::identity::SpiffeId),
+    /// The peer is authenticated, but its cluster may not issue identities of this namespace.
+    #[error("the peer is {0}, whose namespace is outside its cluster's identity grant (--identities)")]
+    OutsideIdentityGrant(sealane_core::identity::SpiffeId),
     /// No certificate of the chain has the root hash that the join token pins.
     #[error(
         "the peer's chain does not contain the root certificate that the join token names: the token may be of another \

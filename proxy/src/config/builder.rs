@@ -337,6 +337,7 @@ impl SnapshotBuilder {
             imports_from_us: item.imports_from_us,
             own: item.own,
             is_foreign,
+            identities: item.identities,
             probes: item.probes,
             removed,
         };
@@ -449,7 +450,7 @@ impl SnapshotBuilder {
         let mut ports = BTreeMap::new();
         for (port, targets) in &item.ports {
             let backends = targets.iter().map(|target| {
-                let access = self.access.of_target(target);
+                let access = self.access.of_target(item, target);
                 self.backend(cluster.as_ref(), &item.service, *port, target, access)
             });
             ports.insert(*port, backends.collect());
@@ -468,6 +469,7 @@ impl SnapshotBuilder {
             endpoint_lists: Default::default(),
             service: Some(item.service.clone()),
             is_local: false,
+            missing_policy: item.missing_policy().map(Arc::from),
             importers: item.importers.clone(),
             ports,
             tls: tls::server::config_with_policy(

@@ -19,6 +19,7 @@ use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream};
 use sealane_core::model::service::TrafficPolicy;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey, TrustDomain};
+use sealane_core::state::NamespaceGrant;
 use sealane_core::time::Revision;
 use sealane_core::view::Import;
 use sealane_proto::agent::v1 as wire;
@@ -93,6 +94,18 @@ pub(crate) struct InboundItem {
     pub(crate) foreign_callers: Vec<String>,
     /// The ports that declare HTTP/2.
     pub(crate) http2_ports: BTreeSet<u16>,
+    /// Set if the service requires an AccessPolicy.
+    pub(crate) required_policy: Option<wire::RequiredPolicy>,
+}
+
+impl InboundItem {
+    /// The name of the required AccessPolicy, if this cluster lacks it.
+    pub(crate) fn missing_policy(&self) -> Option<&str> {
+        self.required_policy
+            .as_ref()
+            .filter(|required| required.is_missing)
+            .map(|required| required.name.as_str())
+    }
 }
 
 /// An endpoint that serves a port.
@@ -137,6 +150,8 @@ pub(crate) struct PeerItem {
     pub(crate) own: bool,
     /// The roots, if the peer is a foreign mesh.
     pub(crate) foreign: Option<ForeignRoots>,
+    /// The namespaces whose identities the proxy accepts from the peer.
+    pub(crate) identities: NamespaceGrant,
 }
 
 /// A parsed delta, including the items that were rejected.
@@ -427,6 +442,7 @@ fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMes
         multiplex_mode,
         foreign_callers,
         http2_ports,
+        required_policy: message.required_policy,
     };
     Ok((ConfigKey::Inbound(service), ConfigItem::Inbound(item)))
 }
@@ -461,6 +477,7 @@ fn peer(message: wire::TrustedPeer) -> Result<(ConfigKey, ConfigItem), InvalidMe
         imports_from_us: message.imports_from_us,
         probes: field::list(message.probes, "probes")?,
         own: message.own,
+        identities: field::identity_patterns(message.identities),
         foreign: field::optional(message.foreign, "foreign")?,
     };
     if peer.bundle.as_ref().is_some_and(|b| b.trust_domain != peer.trust_domain) {

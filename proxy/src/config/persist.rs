@@ -10,6 +10,7 @@ use super::encoded::{SplitDelta, encode_upserts, upserts_len};
 use super::items::ingress::IngressItems;
 use bytes::Bytes;
 use prost::Message;
+use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::agent::v1::{IngressDelta, ProxyDelta, ProxyWelcome};
 use sealane_proto::hello::{FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES};
 use sealane_proto::required_features;
@@ -126,8 +127,15 @@ fn encode(
     once(bytes).chain(parts)
 }
 
-/// The oldest version of the format whose readers either enforce these policies, or refuse the file.
+/// The oldest version of the format whose readers either enforce these policies and identity grants, or refuse the file.
 fn format_version(delta: &ProxyDelta) -> usize {
+    if delta
+        .upserts
+        .iter()
+        .any(|item| matches!(&item.kind, Some(Kind::Peer(peer)) if peer.identities.is_some()))
+    {
+        return 4;
+    }
     // Older proxies would read even an audited deny as an allow rule.
     if required_features::has_deny_rules(delta) {
         return 3;
@@ -138,9 +146,10 @@ fn format_version(delta: &ProxyDelta) -> usize {
 }
 
 /// The checksum in each version of the format. Every reader of version 3 checks the required features.
-fn checksums(digest: [u8; CHECKSUM_LEN]) -> [[u8; CHECKSUM_LEN]; 3] {
+fn checksums(digest: [u8; CHECKSUM_LEN]) -> [[u8; CHECKSUM_LEN]; 4] {
     let twice = sha256(&digest);
-    [digest, twice, sha256(&twice)]
+    let thrice = sha256(&twice);
+    [digest, twice, thrice, sha256(&thrice)]
 }
 
 fn decode(bytes: Bytes) -> Option<(ProxyWelcome, SplitDelta)> {
@@ -199,6 +208,17 @@ mod tests {
 
         let resynced = IngressItems::merge(Some(&items), sent, true).unwrap();
         assert!(std::sync::Arc::ptr_eq(&items.hosts[&valid.key], &resynced.hosts[&valid.key]));
+    }
+
+    #[test]
+    fn released_proxies_load_no_identity_grant() {
+        use sealane_proto::agent::v1::{ProxyItem, TrustedPeer};
+        let peer = TrustedPeer { identities: Some(Default::default()), ..TrustedPeer::default() };
+        let delta =
+            ProxyDelta { upserts: vec![ProxyItem { kind: Some(Kind::Peer(peer)) }], ..ProxyDelta::default() };
+        assert_eq!(format_version(&delta), 4);
+        let bytes = encode(&ProxyWelcome::default(), &delta, &[], None).flatten().collect::<Vec<u8>>();
+        assert_eq!(decode(bytes.into()), Some((ProxyWelcome::default(), delta.into())));
     }
 
     #[test]

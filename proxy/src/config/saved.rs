@@ -86,6 +86,9 @@ impl SavedConfig {
         if !self.agent_has(hello::FEATURE_DENY_RULES) {
             rollback_guard::apply(&mut delta, self.empty_delta(), self.items.values());
         }
+        if !self.agent_has(hello::FEATURE_IDENTITY_GRANTS) {
+            rollback_guard::keep_identity_grants(&mut delta, &self.items);
+        }
         delta.own_egress.take_if(|sent| self.sections.own_egress.as_ref() == Some(&*sent));
         let may_exclude = write_ahead::may_exclude(self, on_disk, &delta);
         let key_sets = key_sets::merge(self.sections.key_sets.as_ref(), &delta);

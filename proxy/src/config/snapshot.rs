@@ -396,6 +396,9 @@ pub(crate) enum UndialableReason {
     /// The endpoint has published no identity to verify.
     #[error("the endpoint has no published identity")]
     NoIdentity,
+    /// Its cluster may not issue any identity with which the endpoint would answer.
+    #[error("the endpoint's namespace is outside its cluster's identity grant (--identities)")]
+    OutsideGrant,
     /// Neither an inbound proxy nor a gateway terminates TLS for the endpoint, and plaintext is never sent.
     #[error("the endpoint has no inbound proxy, and no gateway of its cluster decrypts the traffic for it")]
     NoProxy,
@@ -414,6 +417,8 @@ pub(crate) struct InboundConfig {
     pub(crate) service: Option<ServiceKey>,
     /// Whether this is a port of a meshed pod, which serves local calls without an export.
     pub(crate) is_local: bool,
+    /// The AccessPolicy that the service requires and this cluster lacks. The export then serves nobody.
+    pub(crate) missing_policy: Option<Arc<str>>,
     /// The clusters whose workloads may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
     /// The backends of each Service port.

@@ -11,6 +11,10 @@ pub(crate) enum RevocationReason {
     /// The pod that accepted a local call is no longer meshed.
     PodLeftMesh,
     AccessDenied,
+    /// This cluster lacks the AccessPolicy that the service requires.
+    MissingPolicy,
+    /// The caller's cluster may no longer issue identities of the caller's namespace.
+    OutsideGrant,
     GatewayDenied,
     /// EgressPolicies refuse the destination, or demand another exit.
     EgressDenied,
@@ -28,6 +32,8 @@ impl RevocationReason {
             Self::ExportRemoved => "the service is no longer exported to the caller's cluster",
             Self::PodLeftMesh => "the pod no longer accepts local calls",
             Self::AccessDenied => "the pod's access policies no longer allow the caller",
+            Self::MissingPolicy => "this cluster lacks the AccessPolicy that the service requires",
+            Self::OutsideGrant => "the caller's namespace is outside its cluster's identity grant",
             Self::GatewayDenied => "a policy of the Gateway now denies the client",
             Self::EgressDenied => "the pod's EgressPolicies no longer allow this connection",
             Self::NeedsRequestChecks => {

@@ -2,7 +2,8 @@
 //!
 //! The proxy on the server side decides for both sides. A connection is revoked only because of its service or its caller's
 //! cluster, never because of new roots or certificates. A connection that an access policy denies ends at once: a denial is
-//! deliberate, while an export may be missing by mistake.
+//! deliberate, while an export may be missing by mistake. So does one whose export lacks its required policy, or whose caller is
+//! outside an identity grant.
 //!
 //! A session whose backend is no longer ready, or whose service has left the configuration, gets GOAWAY. Its streams go on,
 //! but callers stop pooling them for new requests.
@@ -12,6 +13,7 @@ mod opaque;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
 use crate::authz::mtls::MtlsMode;
+use crate::authz::peer::PeerCluster;
 use crate::config::snapshot::local::MeshConfig;
 use crate::config::snapshot::{ConfigSnapshot, InboundConfig};
 use crate::connections::{OpenConnection, PolicyKind, RevocationReason};
@@ -19,7 +21,7 @@ use crate::context::ProxyContext;
 use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_route::access::{AccessDecision, Denial};
 use sealane_runtime::aligned_timer;
 use sealane_trust::clock;
@@ -90,18 +92,26 @@ struct CheckedConfig {
     mesh: Option<Arc<MeshConfig>>,
     mtls: MtlsMode,
     access_version: u64,
+    peers: OrdMap<ClusterName, Arc<PeerCluster>>,
 }
 
 impl CheckedConfig {
     fn of(snapshot: &ConfigSnapshot) -> Self {
         let ConfigSnapshot { mtls, access_version, .. } = *snapshot;
-        CheckedConfig { inbound: snapshot.inbound.clone(), mesh: snapshot.mesh.clone(), mtls, access_version }
+        CheckedConfig {
+            inbound: snapshot.inbound.clone(),
+            mesh: snapshot.mesh.clone(),
+            mtls,
+            access_version,
+            peers: snapshot.peers.clone(),
+        }
     }
 
-    /// Whether policies or rate limits may have changed. Most changes affect only imports or endpoints.
+    /// Whether policies, identity grants or rate limits may have changed. Most changes affect only imports or endpoints.
     fn may_revoke(&self, now: &ConfigSnapshot) -> bool {
         (self.mtls, self.access_version) != (now.mtls, now.access_version)
             || self.mesh.as_ref().map(Arc::as_ptr) != now.mesh.as_ref().map(Arc::as_ptr)
+            || !self.peers.ptr_eq(&now.peers) && now.peers.values().any(|peer| !peer.identities.is_all())
             || !self.inbound.ptr_eq(&now.inbound) && opaque::limited_exports(now).next().is_some()
     }
 }
@@ -140,12 +150,16 @@ fn retire_sessions(context: &ProxyContext, before: &InboundServices, now: &Inbou
     }
 }
 
-/// Terminates a connection if the policies of its pod deny it.
+/// Terminates a connection if the policies of its pod deny it, its export lacks a required one, or an identity grant excludes it.
 pub(super) fn revoke_if_denied(
     context: &ProxyContext,
     snapshot: &ConfigSnapshot,
     connection: &OpenConnection,
 ) {
+    if let Some(reason) = refusal(snapshot, connection) {
+        connection.revoked.revoke(reason);
+        return;
+    }
     let Some(denials) = denials(snapshot, connection) else { return };
     if connection.revoked.revoke(RevocationReason::AccessDenied) {
         let address = connection.from.ip().to_canonical();
@@ -154,6 +168,21 @@ pub(super) fn revoke_if_denied(
         let call = AuditEvent { service, caller: &caller, denials: &denials, outcome };
         context.metrics.authz_audit.record(call, clock::now());
     }
+}
+
+/// Why a call to an export would be refused now, whatever the pod's policies say.
+fn refusal(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> Option<RevocationReason> {
+    if connection.is_local
+        || !matches!(connection.direction, TrafficDirection::Inbound | TrafficDirection::Gateway)
+    {
+        return None;
+    }
+    let export = connection.service.as_ref().and_then(|service| snapshot.inbound.get(service));
+    if export.is_some_and(|export| export.missing_policy.is_some()) {
+        return Some(RevocationReason::MissingPolicy);
+    }
+    let caller = connection.peer.as_ref()?;
+    snapshot.peer_of(caller)?.exceeds_grant(caller).then_some(RevocationReason::OutsideGrant)
 }
 
 /// Why this connection would be denied now. The list is empty if the pod's mTLS mode denies it.

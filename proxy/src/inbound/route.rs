@@ -29,6 +29,9 @@ pub(crate) enum RouteError {
     /// The service is not, or no longer, exported from this cluster.
     #[error("{0} is not exported here")]
     NotExported(ServiceKey),
+    /// This cluster lacks the AccessPolicy that the service requires.
+    #[error("{0} requires the AccessPolicy {1}, which does not protect its endpoints in this cluster")]
+    MissingPolicy(ServiceKey, Arc<str>),
     /// The service has no such port.
     #[error("{0} has no port {1}")]
     NoPort(ServiceKey, u16),
@@ -67,6 +70,7 @@ impl RouteError {
     pub(crate) fn service(&self) -> Option<&ServiceKey> {
         match self {
             RouteError::NoPort(service, _)
+            | RouteError::MissingPolicy(service, _)
             | RouteError::NoneReady(service, _)
             | RouteError::NoProxy(service) => Some(service),
             _ => None,
@@ -138,6 +142,9 @@ fn service(snapshot: &ConfigSnapshot, target: SniTarget) -> Result<InboundRoute,
         EndpointSelector::Slot(slot) => (None, Some(slot)),
     };
     let Some(inbound) = snapshot.inbound.get(&service) else { return Err(RouteError::NotExported(service)) };
+    if let Some(policy) = &inbound.missing_policy {
+        return Err(RouteError::MissingPolicy(service, Arc::clone(policy)));
+    }
     let Some(backends) = inbound.ports.get(&port) else { return Err(RouteError::NoPort(service, port)) };
     let is_eligible = |p: &&Arc<Backend>| p.ready && endpoint.as_ref().is_none_or(|e| *e == p.endpoint);
     let backends: Vec<Arc<Backend>> = backends.iter().filter(is_eligible).cloned().collect();
@@ -191,6 +198,7 @@ mod tests {
         let inbound = InboundConfig {
             service: Some(service.clone()),
             is_local: false,
+            missing_policy: None,
             importers,
             ports,
             verifier,

@@ -25,6 +25,7 @@ use sealane_core::model::service::{
 };
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey};
+use sealane_core::state::NamespaceGrant;
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, CandidateRoute, Import};
 use sealane_trust::tls::TlsIdentity;
@@ -47,6 +48,7 @@ mod failover;
 mod gateway_ports;
 mod local_calls;
 mod overload;
+mod protection;
 mod refusals;
 mod requests;
 mod sessions;
@@ -152,7 +154,14 @@ impl TestCluster {
             imports_from_us: true,
             probes: Vec::new(),
             own,
+            identities: NamespaceGrant::all(),
         }
+    }
+
+    /// The item of this cluster for other clusters' proxies, with an identity grant.
+    pub(crate) fn granted(&self, patterns: &[&str]) -> ConfigItem {
+        let identities = NamespaceGrant { namespaces: patterns.iter().map(|it| (*it).to_owned()).collect() };
+        ConfigItem::Peer(PeerItem { identities, ..self.peer(false) })
     }
 }
 
@@ -319,6 +328,7 @@ pub(crate) fn inbound(targets: Vec<TargetItem>, importers: &[&str]) -> ConfigIte
         importers: names(importers),
         foreign_callers: Vec::new(),
         http2_ports: Default::default(),
+        required_policy: None,
         multiplex_mode,
     })
 }

@@ -91,7 +91,7 @@ impl fmt::Display for StreamRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             StreamRefusal::Application => "the application is not ready, or accepts no connections on its port",
-            StreamRefusal::Denied => "this caller is not authorized: an AccessPolicy refuses it, or the service is not exported to its cluster",
+            StreamRefusal::Denied => "this caller is not authorized: an AccessPolicy refuses it, the service is not exported to its cluster, or its cluster's identity grant lacks its namespace",
             StreamRefusal::Unknown => "it does not serve this service or endpoint",
             StreamRefusal::Full => "its connection limit is reached",
             StreamRefusal::Request => "it does not support this kind of request",

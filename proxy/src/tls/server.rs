@@ -2,7 +2,7 @@
 //! refusal is an alert, sent before any application data.
 
 use crate::authz::peer::PeerCluster;
-use crate::authz::{CallerFilter, PeersByDomain, authorize};
+use crate::authz::{AuthzError, CallerFilter, PeersByDomain, authorize};
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::tcp_stream::{BufferedTcpStream, FilledBuffer, ServerStream};
 use crate::timeouts::HANDSHAKE_TIMEOUT;
@@ -54,10 +54,19 @@ impl PeerPolicy for CallerVerifier {
         let leaf = chain.first().ok_or(VerifyError::Empty)?;
         let claimed =
             if self.accepts_foreign_keys() { Svid::parse_foreign(leaf) } else { Svid::parse(leaf) }?;
-        let refused = |_| VerifyError::WrongIdentity(claimed.spiffe_id.clone());
-        let peer = authorize(&self.domains, &self.admits, &claimed.spiffe_id).map_err(refused)?;
-        let bundle = peer.bundle.as_ref().ok_or(VerifyError::UnknownIssuer)?;
-        verify_chain(bundle, chain, now, usage, ExpiryPolicy::Strict)
+        let verify = |peer: &Arc<PeerCluster>| {
+            let bundle = peer.bundle.as_ref().ok_or(VerifyError::UnknownIssuer)?;
+            verify_chain(bundle, chain, now, usage, ExpiryPolicy::Strict)
+        };
+        match authorize(&self.domains, &self.admits, &claimed.spiffe_id) {
+            Ok(peer) => verify(peer),
+            // Blame the cluster only for a certificate that it has issued.
+            Err(AuthzError::OutsideGrant(id)) => {
+                verify(self.cluster_of(&id).ok_or(VerifyError::UnknownIssuer)?)?;
+                Err(VerifyError::OutsideIdentityGrant(id))
+            }
+            Err(_) => Err(VerifyError::WrongIdentity(claimed.spiffe_id)),
+        }
     }
 
     fn accepts_foreign_keys(&self) -> bool {

@@ -2,10 +2,13 @@
 //!
 //! An export lists the policies of its pods, but connections outlive exports. So a sidecar also gets the policies of its own pod in
 //! every delta, and a gateway asks for those of the *unlisted* pods: the pods that have left an export while they have connections.
+//!
+//! An export that requires a policy has handles of its own. They are no longer updated once the policy is missing, so earlier snapshots
+//! and open connections keep that policy until they have ended.
 
 use crate::authz::pod_access::PodAccess;
 use crate::config::items::{InboundItem, TargetItem};
-use sealane_core::name::EndpointId;
+use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_proto::MAX_UNLISTED_PODS;
 use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +20,24 @@ pub(super) struct AccessRegistry {
     pub(super) own_pod: Arc<PodAccess>,
     /// Whether the agent sends the policies of the sidecar's pod. They then apply to all backends.
     has_own_access: bool,
-    endpoints: BTreeMap<EndpointId, EndpointEntry>,
-    unlisted: BTreeSet<EndpointId>,
-    /// Rises whenever the policies of a pod change.
+    endpoints: BTreeMap<EntryKey, EndpointEntry>,
+    unlisted: BTreeSet<EntryKey>,
+    /// Rises whenever the policies of a pod change, or an export lacks its required policy.
     pub(super) version: u64,
+}
+
+/// An endpoint, and its export if that has a required policy.
+type EntryKey = (EndpointId, Option<ServiceKey>);
+
+fn entry_key(export: &InboundItem, target: &TargetItem) -> EntryKey {
+    let has_required_policy = export.required_policy.as_ref().is_some_and(|required| !required.is_missing);
+    (target.endpoint.clone(), has_required_policy.then(|| export.service.clone()))
+}
+
+fn listed_targets(export: Option<&InboundItem>) -> impl Iterator<Item = (EntryKey, &TargetItem)> {
+    export.into_iter().flat_map(|export| {
+        export.ports.values().flatten().map(move |target| (entry_key(export, target), target))
+    })
 }
 
 #[derive(Debug, Default)]
@@ -52,8 +69,8 @@ impl AccessRegistry {
     }
 
     /// The handle for an export's endpoint. It gets the policies that the export lists.
-    pub(super) fn of_target(&mut self, target: &TargetItem) -> Arc<PodAccess> {
-        let entry = self.endpoints.entry(target.endpoint.clone()).or_default();
+    pub(super) fn of_target(&mut self, export: &InboundItem, target: &TargetItem) -> Arc<PodAccess> {
+        let entry = self.endpoints.entry(entry_key(export, target)).or_default();
         let access = entry.access.upgrade().unwrap_or_default();
         entry.access = Arc::downgrade(&access);
         let table = if self.has_own_access { &self.own_pod.table() } else { &target.access };
@@ -63,19 +80,21 @@ impl AccessRegistry {
 
     /// Counts the listings of each endpoint when an export is added, replaced or deleted.
     pub(super) fn replace_export(&mut self, old: Option<&InboundItem>, new: Option<&InboundItem>) {
-        let [old, new] =
-            [old, new].map(|export| export.into_iter().flat_map(|export| export.ports.values().flatten()));
-        for target in new {
-            let entry = self.endpoints.entry(target.endpoint.clone()).or_default();
+        for (key, target) in listed_targets(new) {
+            self.unlisted.remove(&key);
+            let entry = self.endpoints.entry(key).or_default();
             entry.listings += 1;
             // A pod that gets a proxy keeps its name here, because the gateway may still terminate older connections to it.
             entry.pod = target.pod.clone().or(entry.pod.take());
-            self.unlisted.remove(&target.endpoint);
         }
-        for target in old {
-            let Some(entry) = self.endpoints.get_mut(&target.endpoint) else { continue };
+        for (key, _) in listed_targets(old) {
+            let Some(entry) = self.endpoints.get_mut(&key) else { continue };
             entry.listings -= 1;
-            self.unlisted.extend((entry.listings == 0).then(|| target.endpoint.clone()));
+            self.unlisted.extend((entry.listings == 0).then_some(key));
+        }
+        if let Some(refused) = new.filter(|export| export.missing_policy().is_some()) {
+            self.endpoints.retain(|(_, export), _| export.as_ref() != Some(&refused.service));
+            self.version += 1;
         }
     }
 

@@ -51,6 +51,7 @@ impl SnapshotBuilder {
             Arc::new(InboundConfig {
                 service,
                 is_local: true,
+                missing_policy: None,
                 importers,
                 ports,
                 verifier,

@@ -16,7 +16,7 @@ use sealane_balance::PortHealth;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, Locality};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::net::sni::ServerName;
+use sealane_core::net::sni::{ServerName, SniTarget};
 use sealane_trust::tls::{TlsClientConfig, TlsIdentity};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -127,9 +127,16 @@ impl UpstreamBuilder {
             false => UndialableReason::NoBundle,
         })?;
         let ours = |id: &SpiffeId| id.trust_domain() == &peer.trust_domain;
-        let accepted: BTreeSet<SpiffeId> = identities.into_iter().filter(ours).collect();
+        let mut accepted: BTreeSet<SpiffeId> = identities.into_iter().filter(ours).collect();
         if accepted.is_empty() {
             return Err(UndialableReason::NoIdentity);
+        }
+        // Other server names are for the own cluster's pods, which have no grant.
+        if let ServerName::Service(SniTarget { service, .. }) = &target {
+            accepted.retain(|id| peer.may_serve(id, &service.namespace));
+        }
+        if accepted.is_empty() {
+            return Err(UndialableReason::OutsideGrant);
         }
         let server_name = match via {
             UpstreamRoute::Foreign(name, _) => name.to_string().try_into().ok(),

@@ -1,4 +1,4 @@
-//! Keeps a rollback of the agent from dropping a deny rule.
+//! Keeps a rollback of the agent from dropping a deny rule or an identity grant.
 //!
 //! An agent without deny rules reads such a policy as one that adds no caller, so other policies could admit the denied callers.
 //! A proxy that enforces a deny therefore replaces the policies of such an agent with one that denies every caller. That policy is
@@ -6,10 +6,12 @@
 //!
 //! Tokens and authorizers need no guard: they are part of allow rules, and dropping an allow rule admits nobody.
 
+use crate::config::items::{ConfigKey, item_key};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::hello::FEATURE_DENY_RULES;
 use sealane_proto::required_features;
+use std::collections::BTreeMap;
 
 /// No AccessPolicy can have this name.
 const POLICY_NAME: &str = "(agent without deny rules)";
@@ -32,6 +34,22 @@ pub(crate) fn apply<'a>(
     }
     if drops_deny || error(settings.own_access.as_ref()).is_some() {
         deny_all(delta);
+    }
+}
+
+/// Copies the identity grants of the configuration in use into a delta from an agent that knows none.
+pub(crate) fn keep_identity_grants(
+    delta: &mut wire::ProxyDelta,
+    items: &BTreeMap<ConfigKey, wire::ProxyItem>,
+) {
+    for item in delta.upserts.iter_mut().filter(|item| matches!(item.kind, Some(Kind::Peer(_)))) {
+        let known = item_key(item).and_then(|key| items.get(&key)?.kind.as_ref());
+        if let (Some(Kind::Peer(peer)), Some(Kind::Peer(known))) = (&mut item.kind, known)
+            && peer.identities.is_none()
+            && peer.trust_domain == known.trust_domain
+        {
+            peer.identities.clone_from(&known.identities);
+        }
     }
 }
 

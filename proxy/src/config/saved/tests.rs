@@ -87,3 +87,27 @@ fn deleted_local_destination_stays_until_it_is_evicted() {
         assert_eq!(config.full_delta().upserts, []);
     }
 }
+
+#[test]
+fn identity_grant_is_written_ahead_and_outlasts_a_rollback_of_the_agent() {
+    let peer = |pattern: Option<&str>| {
+        let identities =
+            pattern.map(|it| sealane_proto::types::v1::Namespaces { names: vec![it.to_owned()] });
+        let (name, trust_domain) = ("west".to_owned(), "west.test".to_owned());
+        let peer = wire::TrustedPeer { name, trust_domain, identities, ..Default::default() };
+        wire::ProxyDelta { upserts: vec![wire::ProxyItem { kind: Some(Kind::Peer(peer)) }], ..empty() }
+    };
+    let (mut config, on_disk) = (SavedConfig::default(), &SavedTargets::default());
+    for (knows_grants, sent, kept, save_mode) in [
+        (true, None, None, Batch),
+        (true, Some("shop"), Some("shop"), WriteAhead),
+        (false, None, Some("shop"), Batch),
+        (true, None, None, WriteAhead),
+    ] {
+        let mut theirs = hello::hello(None);
+        theirs.features.extend(knows_grants.then(|| hello::FEATURE_IDENTITY_GRANTS.to_owned()));
+        config.welcome.hello = Some(theirs);
+        assert_eq!(config.apply(peer(sent).into(), on_disk).unwrap().save_mode, save_mode, "{sent:?}");
+        assert_eq!(config.full_delta().upserts, peer(kept).upserts);
+    }
+}

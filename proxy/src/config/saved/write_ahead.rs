@@ -46,7 +46,13 @@ pub(super) fn may_exclude(config: &SavedConfig, on_disk: &SavedTargets, delta: &
         || changes_keys(config, delta)
         // The listeners say which client certificates are valid.
         || delta.ingress.as_ref().is_some_and(|it| it.gateway.is_some() || !it.deleted_certificates.is_empty())
-        || delta.upserts.iter().any(|item| restricts_export(config, on_disk, item))
+        || delta.upserts.iter().any(|item| restricts_export(config, on_disk, item) || changes_identity_grant(config, item))
+}
+
+fn changes_identity_grant(config: &SavedConfig, item: &wire::ProxyItem) -> bool {
+    let Some(Kind::Peer(new)) = &item.kind else { return false };
+    let old = item_key(item).and_then(|key| config.items.get(&key)?.kind.as_ref());
+    matches!(old, Some(Kind::Peer(old)) if old.identities != new.identities)
 }
 
 fn changes_pod_policies(config: &SavedConfig, on_disk: &SavedTargets, delta: &wire::ProxyDelta) -> bool {

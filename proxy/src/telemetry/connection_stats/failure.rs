@@ -148,7 +148,10 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
 /// Whether the certificate is valid, but its identity is not authorized.
 fn is_unauthorized(refusal: &CertificateError) -> bool {
     let CertificateError::Other(refusal) = refusal else { return false };
-    matches!(refusal.0.downcast_ref(), Some(VerifyError::WrongIdentity(_)))
+    matches!(
+        refusal.0.downcast_ref(),
+        Some(VerifyError::WrongIdentity(_) | VerifyError::OutsideIdentityGrant(_))
+    )
 }
 
 #[cfg(test)]
