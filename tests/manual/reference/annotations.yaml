@@ -117,6 +117,21 @@ sections:
         objects: ServiceExport
         values: "`local`, `spread`, `zone`"
         description: The endpoints that callers prefer. `local` prefers their own cluster, `zone` their own zone, and `spread` uses all clusters. The oldest export decides. The default is the calling cluster's chart value `cluster.traffic`.
+      - name: tcp-failover
+        kind: annotation
+        objects: ServiceExport
+        values: "`enabled`, `disabled` (default)"
+        description: Lets a [drain](drains.md) move plain TCP connections to a cluster of a lower priority. The oldest export decides.
+      - name: require-policy
+        kind: annotation
+        objects: ServiceExport
+        values: the name of an AccessPolicy
+        description: An exporter serves the import only while it [enforces this policy](access-policies.md#required-policies).
+      - name: access-differs
+        kind: annotation
+        objects: ServiceExport
+        values: "`intended`"
+        description: This cluster admits other callers than the other exporters on purpose, so `sealane status` does not warn of it.
       - name: foreign-callers
         kind: annotation
         objects: ServiceExport
