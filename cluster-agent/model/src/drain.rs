@@ -5,6 +5,7 @@ use sealane_core::model::service::{Port, Protocol, ServiceType, Tier, TrafficPol
 use sealane_core::name::ClusterName;
 use sealane_core::view::{Candidate, CandidateRoute, Import};
 use sealane_route::drain::{DrainObstacle, DrainPlace, DrainedCluster, PortDrain};
+use sealane_route::local_name::LocalPods;
 use sealane_route::table::Routing;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,11 +44,39 @@ impl ImportDrain {
         routing: Option<&Routing>,
     ) -> Option<Self> {
         inputs.drains.keys().find(|cluster| import.clusters.contains(*cluster))?;
+        Some(Self::plan_ports(inputs, import, traffic, routing, None))
+    }
+
+    /// Plans the drains for calls to the local name of a Service that this cluster does not export; `None` unless it is drained.
+    #[must_use]
+    pub fn plan_unexported(
+        inputs: DrainInputs<'_>,
+        import: &Import,
+        routing: Option<&Routing>,
+    ) -> Option<Self> {
+        let drain = Some(*inputs.drains.get(inputs.own)?);
+        let own = DrainPlace { cluster: inputs.own, region: None, is_local: true, is_serving: true, drain };
+        let routing = routing.map(|routing| Routing {
+            ports: routing.ports.clone(),
+            policy: routing.policy.as_ref().map(|policy| LocalPods::Preferred.cluster_order(policy)),
+        });
+        Some(Self::plan_ports(inputs, import, TrafficPolicy::Local, routing.as_ref(), Some(own)))
+    }
+
+    /// `unexported` is a place besides the import's exporters.
+    fn plan_ports(
+        inputs: DrainInputs<'_>,
+        import: &Import,
+        traffic: TrafficPolicy,
+        routing: Option<&Routing>,
+        unexported: Option<DrainPlace<'_>>,
+    ) -> Self {
         let policy = routing.and_then(|routing| routing.policy.as_ref()).map(|policy| &policy.spec);
         let context = ReachContext::of(import, ImportDataplane::KubeProxy, inputs.has_gateways);
         let mut drain = ImportDrain::default();
         for port in &import.ports {
-            let places = places(inputs, import, port, &context);
+            let mut places = places(inputs, import, port, &context);
+            places.extend(unexported);
             let restriction = DrainObstacle::restriction(
                 policy,
                 is_http(port, routing),
@@ -71,7 +100,7 @@ impl ImportDrain {
             }
         }
         drain.complete.retain(|cluster| drain.obstacles.keys().all(|(kept, _)| kept != cluster));
-        Some(drain)
+        drain
     }
 
     /// The import for kube-proxy and for proxies that do not know drains. A cluster that loses all calls is marked as draining,

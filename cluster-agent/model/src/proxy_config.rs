@@ -50,6 +50,7 @@ use sealane_core::state::NamespaceGrant;
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
 use sealane_route::access::AccessTable;
+use sealane_route::local_name::LocalPods;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -73,6 +74,10 @@ pub struct OutboundService {
     pub foreign: Option<ForeignUpstream>,
     /// Set while one of the exporters is drained.
     pub drain: Option<Arc<ImportDrain>>,
+    /// Whether this cluster has an invalid export of the service.
+    pub has_invalid_export: bool,
+    /// What replaces `drain` for calls to the local name, while this cluster is drained and does not export the service.
+    pub local_name_drain: Option<Arc<ImportDrain>>,
 }
 
 /// The addresses of an import.
@@ -119,7 +124,16 @@ impl OutboundService {
             instances: assigned.instances,
             foreign: None,
             drain: None,
+            has_invalid_export: false,
+            local_name_drain: None,
         }
+    }
+
+    /// The place of the local pods for calls to the local name; `None` if no Service can be merged with this import.
+    #[must_use]
+    pub fn local_pods(&self, own: &ClusterName) -> Option<LocalPods> {
+        (self.foreign.is_none() && self.import.service_type == ServiceType::ClusterSetIp)
+            .then(|| LocalPods::of(&self.import, own, self.has_invalid_export))
     }
 
     /// The import for EndpointSlices, with the drains that they can express.
@@ -288,9 +302,11 @@ impl ProxyConfigChanges {
         };
         let clusters: Vec<&ClusterName> = self.peers.iter().filter(has_changed).collect();
         if !clusters.is_empty() {
+            // This cluster's drain also moves the calls to the local names of Services that it does not export.
+            let is_own = clusters.contains(&&inputs.own.cluster);
             let imports = view
                 .imports()
-                .filter(|import| clusters.iter().any(|cluster| import.clusters.contains(*cluster)));
+                .filter(|import| is_own || clusters.iter().any(|cluster| import.clusters.contains(*cluster)));
             self.outbound.extend(imports.map(|import| import.service.clone()));
         }
     }
@@ -419,7 +435,12 @@ impl SharedProxyConfig {
                     ..OutboundService::of(import.clone(), assigned(&service), TrafficPolicy::Spread)
                 }),
                 None => import.map(|import| {
-                    let made = OutboundService::of(import, assigned(&service), own.traffic);
+                    let mut made = OutboundService::of(import, assigned(&service), own.traffic);
+                    made.has_invalid_export =
+                        catalog.shards.get(&service).is_some_and(|shard| shard.export.spec.is_err());
+                    made.local_name_drain = self
+                        .plan_local_name_drain(&own.cluster, &made, &self.drains, &self.routes)
+                        .map(Arc::new);
                     let drain = self.plan_drain(&own.cluster, &made, &self.drains, &self.routes);
                     OutboundService { drain: drain.map(Arc::new), ..made }
                 }),
@@ -441,6 +462,21 @@ impl SharedProxyConfig {
         let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
         let routing = routes.routing_for(&import_target(&outbound.import.service), None);
         ImportDrain::plan(inputs, &outbound.import, outbound.traffic, routing)
+    }
+
+    /// What `drains` do to the calls to an import's local name, where that differs from [`Self::plan_drain`].
+    #[must_use]
+    pub fn plan_local_name_drain(
+        &self,
+        own: &ClusterName,
+        outbound: &OutboundService,
+        drains: &Drains,
+        routes: &RouteTables,
+    ) -> Option<ImportDrain> {
+        outbound.local_pods(own).filter(|pods| *pods == LocalPods::Preferred)?;
+        let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
+        let routing = routes.routing_for(&import_target(&outbound.import.service), None);
+        ImportDrain::plan_unexported(inputs, &outbound.import, routing)
     }
 }
 

@@ -278,12 +278,12 @@ impl ConfigService {
         now: &Arc<SharedProxyConfig>,
     ) -> (Vec<wire::ProxyItem>, Vec<wire::ProxyItemKey>) {
         let looks_up_imports = hello::has_feature(&proxy.hello, hello::FEATURE_IMPORT_LOOKUPS);
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let selected = proxy
             .subscriber
             .as_ref()
             .filter(|_| looks_up_imports)
-            .map(|it| it.select_imports(now, sent.policy_imports()));
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+            .map(|it| it.select_imports(&index, now, sent.policy_imports()));
         sent.next_delta(&index, &self.own, selected.as_ref().unwrap_or(now))
     }
 

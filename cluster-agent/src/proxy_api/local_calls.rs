@@ -190,12 +190,13 @@ impl Subscriber {
     /// The configuration with only the imports that the proxy has looked up, or that its policies name.
     pub(super) fn select_imports(
         &self,
+        index: &ClusterIndex,
         config: &Arc<SharedProxyConfig>,
         of_policies: &BTreeSet<ServiceKey>,
     ) -> Arc<SharedProxyConfig> {
         let mut imports = lock(&self.registry.imports);
         imports.update(config);
-        Arc::new(lock(&self.stream.state).select_imports(&imports, of_policies))
+        Arc::new(lock(&self.stream.state).select_imports(index, &imports, of_policies))
     }
 
     /// Whether a further delta is due.

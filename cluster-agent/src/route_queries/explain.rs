@@ -69,7 +69,8 @@ pub(super) fn explain(
         return Err(TrafficQueryError::NoPort(parent, port));
     }
     let request = DescribedRequest { method, target: path, headers };
-    let routing = model.tables.routing_for(&parent, caller.as_ref());
+    let routing = model.routing(&parent, caller.as_ref());
+    let routing = routing.as_deref();
     let policy = routing.and_then(|routing| routing.policy.as_ref());
     let mut matched = MatchedRoutes {
         parent: parent.to_string(),
@@ -105,7 +106,9 @@ fn notes(model: TrafficModel<'_>, parent: &Target) -> Vec<String> {
     let Some(import) =
         model.config.outbound.get(&parent.service).filter(|_| parent.kind == TargetKind::Import)
     else {
-        return Vec::new();
+        return Vec::from_iter(
+            model.local_name_note(&parent.service).filter(|_| parent.kind == TargetKind::Service),
+        );
     };
     let origins =
         model.tables.received_for(&parent.service).into_iter().map(|status| match why_not_applied(&status) {

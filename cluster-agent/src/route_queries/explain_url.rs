@@ -245,8 +245,9 @@ impl<'a> ListenerExplainer<'a> {
                 Backend::Invalid(_) => continue,
             };
             let target = Target { kind, service: service.clone() };
-            let policy =
-                self.model.tables.routing_for(&target, None).and_then(|routing| routing.policy.as_ref());
+            let routing = self.model.routing(&target, None);
+            let policy = routing.as_ref().and_then(|routing| routing.policy.as_ref());
+            found.notes.extend(self.model.local_name_note(service).filter(|_| kind == TargetKind::Service));
             found
                 .notes
                 .extend(policy.map(|policy| format!("TrafficPolicy {} applies to {target}", policy.name)));

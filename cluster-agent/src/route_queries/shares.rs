@@ -1,5 +1,7 @@
 //! Computes each backend's and each cluster's share of a rule's traffic. `sealane_route::priority` decides, as in the proxies.
 
+mod local_name;
+
 use super::RouteQuerySources;
 use sealane_agent_model::drain::Drains;
 use sealane_agent_model::index::ClusterIndex;
@@ -13,6 +15,7 @@ use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT};
 use sealane_route::describe::describe_match;
+use sealane_route::drain::PortDrain;
 use sealane_route::filter::Filters;
 use sealane_route::findings::shadowing_rules;
 use sealane_route::kind::ObjectKind;
@@ -21,7 +24,7 @@ use sealane_route::priority::{
     ObservedUpstream, Upstream, UpstreamGroups, base_priority, expected_shares, milli_weight,
 };
 use sealane_route::redact::ConfigSharing;
-use sealane_route::table::{Backend, PortRoutes, Rule};
+use sealane_route::table::{ActivePolicy, Backend, PortRoutes, Rule};
 use std::collections::BTreeMap;
 
 /// One cluster's routes and endpoints.
@@ -40,6 +43,20 @@ pub(super) struct TrafficModel<'a> {
     pub(super) outages: &'a [AssumedOutage],
     /// The real drains, or simulated ones.
     pub(super) drains: &'a Drains,
+}
+
+/// What divides the calls of a port among its upstreams.
+struct Balancing<'a> {
+    /// The TrafficPolicy, which may order the clusters.
+    policy: Option<&'a ActivePolicy>,
+    fails_over: bool,
+    drain: PortDrain,
+}
+
+struct ClusterShares {
+    clusters: Vec<ClusterShare>,
+    /// The name of the TrafficPolicy, if it orders the clusters.
+    policy: Option<String>,
 }
 
 pub(super) fn rule_name(kind: ObjectKind, rule: &Rule<Backend>) -> String {
@@ -149,9 +166,8 @@ impl<'a> TrafficModel<'a> {
 
     /// The shares of every rule that can get traffic on a port.
     pub(super) fn of_port(self, parent: &Target, caller: Option<&Namespace>, port: u16) -> Vec<RuleShares> {
-        let Some(routes) =
-            self.tables.routing_for(parent, caller).and_then(|routing| routing.ports.get(&port))
-        else {
+        let routing = self.routing(parent, caller);
+        let Some(routes) = routing.as_ref().and_then(|routing| routing.ports.get(&port)) else {
             return vec![RuleShares {
                 rule: None,
                 matches: None,
@@ -212,13 +228,17 @@ impl<'a> TrafficModel<'a> {
         let name = service.to_string();
         let lost =
             self.outage(self.cluster).and_then(|outage| outage.not_ready.get(&name)).copied().unwrap_or(0);
-        let is_serving = self.index.serving_endpoints(service, port).len() > lost as usize;
+        let serving = self.index.serving_endpoints(service, port).len().saturating_sub(lost as usize);
         let own = ClusterShare { cluster: self.cluster.to_string(), percent: percent(fraction) };
-        BackendShare {
+        let local = BackendShare {
             percent: percent(fraction),
-            clusters: Vec::from_iter(is_serving.then_some(own)),
+            clusters: Vec::from_iter((serving > 0).then_some(own)),
             target: Some(BackendTarget { service: name, port: Some(port), local: true, path: None }),
             ..BackendShare::default()
+        };
+        match self.of_local_name(service, port, serving, fraction) {
+            Some(merged) => BackendShare { clusters: merged.clusters, policy: merged.policy, ..local },
+            None => local,
         }
     }
 
@@ -240,15 +260,28 @@ impl<'a> TrafficModel<'a> {
         observed.retain(|one| only.is_none_or(|only| only == one.upstream.cluster));
         let policy = self.tables.routing_for(&parent, None).and_then(|routing| routing.policy.as_ref());
         let fails_over = policy.and_then(|policy| policy.spec.failover_on_errors).unwrap_or(true);
-        let mut clusters = BTreeMap::<&ClusterName, f64>::new();
-        let ordering = policy.filter(|policy| only.is_none() && policy.spec.orders_clusters());
         let drain = self
             .config
             .plan_drain(self.cluster, outbound, self.drains, self.tables)
             .filter(|_| only.is_none());
         let drain = drain.and_then(|mut drain| drain.ports.remove(&port.port)).unwrap_or_default();
+        let balancing = Balancing { policy: policy.filter(|_| only.is_none()), fails_over, drain };
+        let shares = self.cluster_shares(outbound, &observed, &balancing, fraction);
+        BackendShare { clusters: shares.clusters, policy: shares.policy, ..empty }
+    }
+
+    /// Divides a backend's `fraction` among the clusters of its upstreams.
+    fn cluster_shares(
+        self,
+        outbound: &OutboundService,
+        observed: &[ObservedUpstream<'_>],
+        Balancing { policy, fails_over, drain }: &Balancing<'_>,
+        fraction: f64,
+    ) -> ClusterShares {
+        let mut clusters = BTreeMap::<&ClusterName, f64>::new();
+        let ordering = policy.filter(|policy| policy.spec.orders_clusters());
         for range in drain.percentile_ranges() {
-            let mut observed = observed.clone();
+            let mut observed = observed.to_vec();
             for ObservedUpstream { upstream, .. } in &mut observed {
                 upstream.priority = drain.priority(upstream.cluster, upstream.priority, range.start);
             }
@@ -256,13 +289,14 @@ impl<'a> TrafficModel<'a> {
                 let upstreams = observed.iter().map(|one| one.upstream);
                 UpstreamGroups::new(policy, Some(self.cluster), &outbound.import.candidates, upstreams)
             });
-            for (one, share) in observed.iter().zip(expected_shares(&observed, groups.as_ref(), fails_over)) {
+            for (one, share) in observed.iter().zip(expected_shares(&observed, groups.as_ref(), *fails_over))
+            {
                 *clusters.entry(one.upstream.cluster).or_default() +=
                     share * f64::from(range.end - range.start) / 100.0;
             }
         }
         let used = clusters.into_iter().filter(|(_, share)| *share > 0.0);
-        BackendShare {
+        ClusterShares {
             clusters: used
                 .map(|(name, share)| ClusterShare {
                     cluster: name.to_string(),
@@ -270,7 +304,6 @@ impl<'a> TrafficModel<'a> {
                 })
                 .collect(),
             policy: ordering.map(|policy| policy.name.clone()),
-            ..empty
         }
     }
 

@@ -12,6 +12,7 @@
 //!   describe objects in words.
 //! - `priority`: divides traffic between clusters by priority, weight and spill-over.
 //! - `drain`: decides which calls the drain of a cluster moves, and where to.
+//! - `local_name`: merges a local Service with its import, for `sealane.dev/local-name: clusterset`.
 //!
 //! Invariant: no I/O, clock or randomness.
 
@@ -26,6 +27,7 @@ pub mod findings;
 pub mod hostname;
 pub mod kind;
 pub mod limits;
+pub mod local_name;
 pub mod matcher;
 pub mod matches;
 pub mod object;

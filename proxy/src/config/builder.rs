@@ -6,6 +6,7 @@ mod gateway_ports;
 mod imports;
 mod ingress;
 mod local;
+mod local_name;
 mod outbound;
 mod remote_endpoints;
 mod routing;
@@ -30,6 +31,7 @@ use crate::tls::server::CallerVerifier;
 use access::AccessRegistry;
 use gateway_ports::GatewayPortTable;
 use imbl::OrdMap;
+use local_name::{ImportUser, ImportUsers};
 use rustls::pki_types::CertificateDer;
 use sealane_core::model::endpoint::Locality;
 use sealane_core::model::foreign::ForeignRoots;
@@ -78,6 +80,7 @@ pub(crate) struct SnapshotBuilder {
     mesh: Option<Arc<MeshConfig>>,
     local_items: BTreeMap<IpAddr, LocalItem>,
     local: OrdMap<IpAddr, Arc<LocalDestination>>,
+    local_names: ImportUsers,
     authorizer_items: Vec<LocalServiceItem>,
     authorizers: OrdMap<ServiceKey, Arc<AuthorizerService>>,
     ingress: Option<ingress::BuiltIngress>,
@@ -130,6 +133,7 @@ impl SnapshotBuilder {
             mesh: None,
             local_items: BTreeMap::new(),
             local: OrdMap::new(),
+            local_names: ImportUsers::default(),
             authorizer_items: Vec::new(),
             authorizers: OrdMap::new(),
             ingress: None,
@@ -264,7 +268,10 @@ impl SnapshotBuilder {
 
     fn delete(&mut self, key: &ConfigKey, dirty: &mut DirtySet) {
         match key {
-            ConfigKey::Outbound(service) => self.delete_import(service),
+            ConfigKey::Outbound(service) => {
+                self.delete_import(service);
+                dirty.outbound.insert(service.clone());
+            }
             ConfigKey::Inbound(service) => {
                 self.access.replace_export(self.inbound_items.remove(service).as_ref(), None);
                 self.inbound.remove(service);
@@ -272,6 +279,7 @@ impl SnapshotBuilder {
             ConfigKey::Local(address) => {
                 self.local_items.remove(address);
                 self.local.remove(address);
+                self.local_names.forget(&ImportUser::Local(*address));
             }
             ConfigKey::Peer(cluster) => {
                 if let Some(peer) = self.upstreams.peers.remove(cluster) {
@@ -354,15 +362,23 @@ impl SnapshotBuilder {
                 foreign.into_iter().chain(members).map(|p| (p.trust_domain.clone(), Arc::clone(p)));
             self.domains = Arc::new(by_domain.collect());
         }
-        let outbound: Vec<ServiceKey> = if std::mem::take(&mut self.locality_changed)
+        let mut outbound: BTreeSet<ServiceKey> = if std::mem::take(&mut self.locality_changed)
             || dirty.peers
             || dirty.all_outbound
             || dirty.endpoints
         {
-            self.outbound.keys().cloned().collect()
+            self.outbound.keys().chain(&dirty.outbound).cloned().collect()
         } else {
-            dirty.outbound.iter().cloned().collect()
+            dirty.outbound.clone()
         };
+        self.refresh_ingress_backends(&outbound);
+        let mut addresses = dirty.local.clone();
+        for user in self.local_names.users_of(&outbound) {
+            match user {
+                ImportUser::Import(service) => outbound.insert(service),
+                ImportUser::Local(address) => addresses.insert(address),
+            };
+        }
         for service in outbound {
             self.rebuild_import(service);
         }
@@ -381,11 +397,12 @@ impl SnapshotBuilder {
         let local: Vec<(IpAddr, LocalItem)> = if dirty.peers || dirty.endpoints {
             self.local_items.clone().into_iter().collect()
         } else {
-            dirty.local.iter().filter_map(|at| Some((*at, self.local_items.get(at)?.clone()))).collect()
+            addresses.iter().filter_map(|at| Some((*at, self.local_items.get(at)?.clone()))).collect()
         };
         for (address, item) in local {
             let built = Arc::new(self.local_destination(address, &item));
             self.local.insert(address, built);
+            self.local_names.finish(ImportUser::Local(address));
         }
         if dirty.peers || dirty.authorizers {
             self.authorizers = self.authorizer_services();

@@ -77,6 +77,8 @@ pub(crate) struct OutboundItem {
     pub(crate) foreign: Option<Box<ForeignUpstream>>,
     /// The drains that move calls, by Service port.
     pub(crate) drains: Box<[(u16, PortDrain)]>,
+    /// What concerns only the local Service that is merged with this import.
+    pub(crate) local_name: Option<Box<local::LocalNameItem>>,
 }
 
 /// The configuration of a service that this proxy serves.
@@ -350,6 +352,7 @@ pub(super) fn outbound(message: wire::Outbound) -> Result<OutboundItem, InvalidM
     let (by_request, routing) = (message.by_request, message.routing.map(local::routing).transpose()?);
     let foreign = field::optional(message.foreign, "foreign")?.map(Box::new);
     let drains = sealane_proto_policy::drain::decode(message.drains)?.into_iter().collect();
+    let local_name = local::local_name(message.invalid_export, message.local_name_drains)?;
     Ok(OutboundItem {
         import,
         addresses,
@@ -359,6 +362,7 @@ pub(super) fn outbound(message: wire::Outbound) -> Result<OutboundItem, InvalidM
         routing,
         foreign,
         drains,
+        local_name,
     })
 }
 

@@ -162,6 +162,8 @@ pub(crate) struct OutboundPort {
     pub(crate) client_affinity: Option<Box<ClientAffinity>>,
     /// At an ingress: the port's BackendTLSPolicy.
     pub(crate) backend_tls: Option<Arc<BackendTlsClient>>,
+    /// Whether this is a port of a local Service that is merged with the same port of its import.
+    pub(crate) is_merged: bool,
     /// Whether this is a view of another port.
     is_view: bool,
     /// The routes and the TrafficPolicy.
@@ -187,6 +189,7 @@ impl OutboundPort {
             health: Arc::default(),
             client_affinity: None,
             backend_tls: None,
+            is_merged: false,
             is_view: false,
             routing: None,
             cluster_groups: None,
@@ -630,11 +633,17 @@ impl ConfigSnapshot {
         self.outbound.get(self.by_socket.get(&address)?)
     }
 
-    /// The imports that have an address as their own or as an endpoint's, on any port.
+    /// The imports that have an address as their own, as an endpoint's or as that of their local name, on any port.
     pub(crate) fn imports_at(&self, address: IpAddr) -> impl Iterator<Item = &ServiceKey> {
         let ports = SocketAddr::new(address, 0)..=SocketAddr::new(address, u16::MAX);
         let own = self.by_socket.range(ports).map(|(_, service)| service);
-        own.chain(self.by_endpoint_address.on_any_port(address))
+        let of_local_name = match self.local.get(&address).map(Arc::as_ref) {
+            Some(LocalDestination::Service(local)) if local.ports.values().any(|port| port.is_merged) => {
+                Some(&local.service)
+            }
+            _ => None,
+        };
+        own.chain(self.by_endpoint_address.on_any_port(address)).chain(of_local_name)
     }
 
     /// Whether an address may be a Service or a pod of this cluster, and the pod is meshed.

@@ -1,8 +1,8 @@
 //! Starts endpoint discovery for the destination of a client connection.
 
 use crate::config::remote_endpoints::DestinationWatch;
+use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::{ConfigSnapshot, ImportPort};
 use crate::context::ProxyContext;
 use futures::future::BoxFuture;
 use sealane_core::model::service::SessionAffinity;
@@ -32,8 +32,13 @@ pub(crate) fn renew_backends(
 ) -> Option<BoxFuture<'static, ()>> {
     let mut awaited = Vec::new();
     for weighted in &rule.backends {
-        let Backend::Import { service, port, .. } = &weighted.backend else { continue };
-        let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
+        let has_import = matches!(weighted.backend, Backend::Import { .. })
+            || snapshot.ingress.as_ref().is_some_and(|ingress| ingress.has_local_names)
+                && snapshot.is_merged_backend(None, &weighted.backend);
+        if !has_import {
+            continue;
+        }
+        let Some(destination) = OutboundDestination::of_ingress_backend(&weighted.backend) else { continue };
         let watch = context.current.endpoint_watches.acquire(&destination);
         awaited.extend(watch.filter(|watch| !watch.is_synced() && has_affinity(snapshot, &destination)));
     }

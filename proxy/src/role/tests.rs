@@ -412,6 +412,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
     let gateway_ports = BTreeMap::new();
     ConfigItem::Outbound(OutboundItem {
         drains: Default::default(),
+        local_name: None,
         import,
         addresses: Vec::new(),
         traffic: TrafficPolicy::Local,

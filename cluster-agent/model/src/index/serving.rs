@@ -33,6 +33,12 @@ impl ClusterIndex {
         })
     }
 
+    /// Whether a TCP port has a ready endpoint.
+    #[must_use]
+    pub fn has_ready_endpoint(&self, service: &ServiceKey, port: u16) -> bool {
+        !self.matching_endpoints(service, port, |endpoint, pod| self.is_ready(endpoint, pod)).is_empty()
+    }
+
     /// The endpoints of a TCP port, ready or not. An exit has one.
     #[must_use]
     pub fn all_endpoints(&self, service: &ServiceKey, port: u16) -> Vec<ServingEndpoint<'_>> {

@@ -52,10 +52,14 @@ impl SentIngress {
         }
     }
 
-    /// The imports that the routes name, as of the last delta.
+    /// The imports that the routes name, directly or by their local name, as of the last delta.
     #[must_use]
     pub fn imports(&self) -> BTreeSet<ServiceKey> {
-        services_of(TargetKind::Import, &self.gateway.backends).cloned().collect()
+        let uses_import =
+            |backend: &wire::IngressBackend| backend.service.as_ref().is_some_and(|it| it.uses_import);
+        let of_local_names =
+            self.backends.iter().filter(|(_, backend)| uses_import(backend)).map(|(key, _)| key);
+        services_of(TargetKind::Import, &self.gateway.backends).chain(of_local_names).cloned().collect()
     }
 
     /// What brings the proxy up to date; `None` if it is.

@@ -157,6 +157,8 @@ pub fn authorizer_services(
             };
             found.ports.iter_mut().for_each(|port| port.endpoints.retain(is_own_pod));
         }
+        // A policy names an import as its authorizer by the kind ServiceImport.
+        found.uses_import = false;
         // EgressPolicies restrict the application, and not its proxy.
         found
             .ports
@@ -245,11 +247,12 @@ impl ServiceLookup<'_> {
         let facts = &self.service.facts;
         let tcp_ports = || facts.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
         let limit = (max_endpoints / tcp_ports().count().max(1)).max(1);
+        let uses_import = self.index.uses_clusterset_name(self.key);
         let ports = tcp_ports().map(|port| wire::LocalServicePort {
             port: port.port.into(),
             name: port.name.to_string(),
             app_protocol: port.app_protocol.clone(),
-            endpoints: self.endpoints(port, limit),
+            endpoints: self.endpoints(port, limit, uses_import),
         });
         wire::LocalService {
             service: Some(self.key.to_wire()),
@@ -257,10 +260,11 @@ impl ServiceLookup<'_> {
             client_ip_affinity: facts.session_affinity == SessionAffinity::ClientIp,
             affinity_timeout_s: facts.session_affinity_timeout_s,
             routing: None,
+            uses_import,
         }
     }
 
-    fn endpoints(&self, port: &Port, limit: usize) -> Vec<wire::LocalEndpoint> {
+    fn endpoints(&self, port: &Port, limit: usize, uses_import: bool) -> Vec<wire::LocalEndpoint> {
         // An endpoint may be in two slices while the controller moves it.
         let mut candidates: BTreeMap<(IpAddr, u16), Candidate<'_>> = BTreeMap::new();
         for (_, slice) in self.index.slices_of(self.key) {
@@ -278,8 +282,11 @@ impl ServiceLookup<'_> {
             candidates.values_mut().for_each(|c| c.rank = u8::from(c.hints.includes(scope) != Some(true)));
         }
         let best_rank = candidates.values().map(|candidate| candidate.rank).min();
-        let finish =
-            |c: Candidate<'_>| wire::LocalEndpoint { fallback: Some(c.rank) != best_rank, ..c.endpoint };
+        let finish = |c: Candidate<'_>| wire::LocalEndpoint {
+            fallback: Some(c.rank) != best_rank,
+            terminating: uses_import && !c.ready,
+            ..c.endpoint
+        };
         let mut endpoints: Vec<_> = candidates.into_values().map(finish).collect();
         if endpoints.len() > limit {
             endpoints.sort_by_cached_key(|endpoint| (endpoint.fallback, self.subset_hash(endpoint)));
@@ -350,6 +357,7 @@ impl ServiceLookup<'_> {
             app_port: app_port.into(),
             meshed,
             fallback: false,
+            terminating: false,
             pod_hash,
             outside,
         };

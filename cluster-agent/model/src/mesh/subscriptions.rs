@@ -148,6 +148,7 @@ impl LocalCallsState {
     /// arrives with the answer for its address.
     pub fn select_imports(
         &mut self,
+        index: &ClusterIndex,
         imports: &ImportIndex,
         of_policies: &BTreeSet<ServiceKey>,
     ) -> SharedProxyConfig {
@@ -155,7 +156,10 @@ impl LocalCallsState {
             self.import_lookups = Some(imports.lookups().clone());
             self.is_config_stale = true;
         }
-        imports.select(self.addresses(), self.test_call_imports.iter().chain(of_policies))
+        let services = self.addresses().filter_map(|address| Some(index.service_at(address)?.0));
+        let of_local_names = services.filter(|service| index.uses_clusterset_name(service));
+        imports
+            .select(self.addresses(), self.test_call_imports.iter().chain(of_policies).chain(of_local_names))
     }
 
     /// Adds an import that a test call needs to the selected ones.

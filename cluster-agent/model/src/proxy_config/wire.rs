@@ -42,6 +42,8 @@ fn outbound(value: &OutboundService) -> wire::Outbound {
         traffic: value.traffic.to_number(),
         foreign: value.foreign.as_ref().map(Wire::to_wire),
         drains: drains(value.drain.as_deref()),
+        invalid_export: value.has_invalid_export,
+        local_name_drains: drains(value.local_name_drain.as_deref()),
         ..Default::default()
     }
 }
@@ -62,6 +64,7 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
         routing: None,
         foreign: value.foreign.as_ref().map(Wire::to_wire),
         drains: drains(value.drain.as_deref()),
+        ..Default::default()
     }
 }
 

@@ -3,6 +3,7 @@
 //! An import that has been used is rebuilt at once after each change, so that it keeps its session pools and its health.
 
 use super::gateway_ports::ImportGatewayPorts;
+use super::local_name::ImportUser;
 use super::{DirtySet, SnapshotBuilder};
 use crate::config::encoded::decode_import;
 use crate::config::items::OutboundItem;
@@ -58,6 +59,7 @@ impl SnapshotBuilder {
         self.index_import(service, None);
         self.outbound_items.remove(service);
         self.outbound.remove(service);
+        self.local_names.forget(&ImportUser::Import(service.clone()));
     }
 
     /// Replaces an import's entry after a change. An unused one is replaced too, because an older snapshot may still build it.
@@ -70,6 +72,7 @@ impl SnapshotBuilder {
             let routing = item.routing.as_ref().map(|item| self.routing(item, previous.map(|p| &p.ports)));
             built = OnceLock::from(Arc::new(self.upstreams.outbound(&item, routing.as_ref())));
         }
+        self.local_names.finish(ImportUser::Import(service.clone()));
         self.outbound.insert(service, Arc::new(ImportEntry { encoded: entry.encoded.clone(), built }));
     }
 
@@ -87,7 +90,7 @@ impl SnapshotBuilder {
         self.outbound.insert(service, Arc::new(ImportEntry { encoded, built }));
     }
 
-    fn import_item(&self, service: &ServiceKey) -> Option<OutboundItem> {
+    pub(super) fn import_item(&self, service: &ServiceKey) -> Option<OutboundItem> {
         let encoded = self.outbound.get(service)?.encoded.as_deref();
         encoded.map(decode_import).or_else(|| self.outbound_items.get(service).cloned())
     }

@@ -2,6 +2,7 @@
 
 use super::SnapshotBuilder;
 use super::local::ServicePort;
+use super::local_name::ServiceUse;
 use crate::config::app_protocol::{self, RequestProtocol};
 use crate::config::items::ingress::{BackendItem, IngressItems};
 use crate::config::snapshot::OutboundPort;
@@ -15,7 +16,7 @@ use sealane_http::RequestLimiter;
 use sealane_ingress::config::{ClientValidation, Listener};
 use sealane_ingress::router::Router;
 use sealane_ingress::settings::IngressSettings;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A Gateway's snapshot, and the items that it was built from.
@@ -87,9 +88,27 @@ impl SnapshotBuilder {
             tls,
             client_validations,
             backends,
+            has_local_names: items
+                .backends
+                .values()
+                .any(|item| item.parsed.as_ref().is_ok_and(|it| it.service.uses_import)),
             rate_limit: items.rate_limit(),
         });
         Some(BuiltIngress { items, snapshot })
+    }
+
+    /// Rebuilds the backends that are merged with one of these imports.
+    pub(super) fn refresh_ingress_backends(&mut self, imports: &BTreeSet<ServiceKey>) {
+        let Some(cluster) = self.upstreams.cluster.clone() else { return };
+        let Some(mut built) = self.ingress.take_if(|built| built.snapshot.has_local_names) else { return };
+        for key in imports {
+            let item = built.items.backends.get(key).and_then(|item| item.parsed.as_ref().ok());
+            let Some(item) = item.filter(|item| item.service.uses_import) else { continue };
+            let last = built.snapshot.backends.get(key).map(Arc::as_ref);
+            let backend = self.ingress_backend(&cluster, item, &built.items, last);
+            Arc::make_mut(&mut built.snapshot).backends.insert(key.clone(), Arc::new(backend));
+        }
+        self.ingress = Some(built);
     }
 
     fn ingress_backend(
@@ -100,8 +119,12 @@ impl SnapshotBuilder {
         last: Option<&IngressBackend>,
     ) -> IngressBackend {
         let service = &item.service.service;
-        let routing =
-            item.service.routing.as_ref().map(|routing| self.routing(routing, last.map(|last| &last.ports)));
+        let import = self.merged_import(cluster, &item.service);
+        let routing = import.as_ref().map_or_else(
+            || item.service.routing.clone(),
+            |import| import.routing(&item.service, ServiceUse::Backend),
+        );
+        let routing = routing.as_ref().map(|routing| self.routing(routing, last.map(|last| &last.ports)));
         let mut ports = BTreeMap::new();
         for (port, endpoints) in &item.service.ports {
             let choices = self.endpoint_choices(ServicePort { cluster, service, port: port.port }, endpoints);
@@ -115,9 +138,13 @@ impl SnapshotBuilder {
                 Arc::new(BackendTlsClient::new(policy.clone(), certificate))
             });
             routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
+            let import_port =
+                import.as_ref().and_then(|import| import.port(&self.upstreams, port.port, endpoints));
+            import_port.iter().for_each(|import| import.merge_into(&mut outbound));
             ports.insert(port.port, Arc::new(outbound));
         }
-        IngressBackend { ports, affinity: item.service.affinity }
+        let affinity = import.map_or(item.service.affinity, |import| import.affinity(&item.service));
+        IngressBackend { ports, affinity }
     }
 }
 

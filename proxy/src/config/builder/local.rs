@@ -1,5 +1,6 @@
 //! Builds the configuration of a meshed pod: its own ports, and local Services and pods.
 
+use super::local_name::ServiceUse;
 use super::routing::RoutingBuilder;
 use super::upstreams::PoolPeer;
 use super::{SnapshotBuilder, TargetItem};
@@ -104,9 +105,12 @@ impl SnapshotBuilder {
     pub(super) fn local_destination(&mut self, address: IpAddr, item: &LocalItem) -> LocalDestination {
         let Some(cluster) = self.upstreams.cluster.clone() else { return LocalDestination::Invalid };
         match item {
-            LocalItem::Service(item) => {
-                LocalDestination::Service(self.local_service(&cluster, address, item))
-            }
+            LocalItem::Service(item) => LocalDestination::Service(self.local_service(
+                &cluster,
+                address,
+                item,
+                ServiceUse::Dialled(address),
+            )),
             LocalItem::Pod(item) => LocalDestination::Pod(Box::new(self.local_pod(cluster, address, item))),
             LocalItem::PortMappings(ports) => LocalDestination::PortMappings(ports.clone()),
             LocalItem::Unmeshed { in_cluster } => match self.local.get(&address).map(Arc::as_ref) {
@@ -131,7 +135,8 @@ impl SnapshotBuilder {
         let mut backends = Vec::new();
         for (address, backend) in &item.backends {
             if let Some(cluster) = self.upstreams.cluster.clone() {
-                backends.push((*address, self.local_service(&cluster, *address, backend)));
+                backends
+                    .push((*address, self.local_service(&cluster, *address, backend, ServiceUse::Backend)));
             }
         }
         RoutingBuilder::new(item, backends, previous)
@@ -142,6 +147,7 @@ impl SnapshotBuilder {
         cluster: &ClusterName,
         address: IpAddr,
         item: &LocalServiceItem,
+        used_as: ServiceUse,
     ) -> LocalService {
         let endpoints = || item.ports.iter().flat_map(|(_, endpoints)| endpoints);
         let previous = self.local.get(&address).cloned();
@@ -150,7 +156,11 @@ impl SnapshotBuilder {
             _ => None,
         };
         let was_meshed = previous.is_some_and(|previous| previous.is_meshed);
-        let routing = item.routing.as_ref().map(|item| self.routing(item, previous.map(|p| &p.ports)));
+        self.local_names.record(item);
+        let import = self.merged_import(cluster, item);
+        let routing =
+            import.as_ref().map_or_else(|| item.routing.clone(), |import| import.routing(item, used_as));
+        let routing = routing.as_ref().map(|item| self.routing(item, previous.map(|p| &p.ports)));
         let is_meshed = endpoints().any(|endpoint| endpoint.meshed.is_some())
             || was_meshed && endpoints().next().is_none();
         let (mut ports, mut ports_without_agent) = (BTreeMap::new(), BTreeMap::new());
@@ -161,11 +171,14 @@ impl SnapshotBuilder {
             let health = self.upstreams.port_health(OutboundDestination::Local(cluster_ip));
             let affinity = (item.affinity == SessionAffinity::ClientIp)
                 .then(|| Box::new(self.client_affinity.of_port(cluster_ip, item.affinity_timeout_s)));
+            let import_port =
+                import.as_ref().and_then(|import| import.port(&self.upstreams, port.port, endpoints));
             let outbound = |choices| {
                 let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
                 outbound.health = Arc::clone(&health);
                 outbound.client_affinity.clone_from(&affinity);
                 routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
+                import_port.iter().for_each(|import| import.merge_into(&mut outbound));
                 Arc::new(outbound)
             };
             // Through the cluster IP, kube-proxy could pick a refused endpoint.
@@ -181,7 +194,8 @@ impl SnapshotBuilder {
             ports.insert(port.port, outbound(choices));
         }
         let has_outside_endpoints = endpoints().any(|endpoint| endpoint.is_outside);
-        let (service, affinity) = (item.service.clone(), item.affinity);
+        let service = item.service.clone();
+        let affinity = import.map_or(item.affinity, |import| import.affinity(item));
         LocalService { service, ports, ports_without_agent, affinity, is_meshed, has_outside_endpoints }
     }
 

@@ -58,23 +58,7 @@ impl UpstreamBuilder {
     ) -> OutboundConfig {
         let (mut ports, mut by_endpoint_address) = (BTreeMap::new(), BTreeMap::new());
         for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
-            let mut choices = Vec::new();
-            for candidate in &item.import.candidates {
-                if let Some(foreign) = &item.foreign {
-                    choices.extend(self.foreign_choice(item, port, candidate, foreign));
-                    continue;
-                }
-                let by_endpoint = self.discovered_choices(item, port, candidate).or_else(|| {
-                    Some(self.affinity_choices(item, port, candidate)).filter(|named| !named.is_empty())
-                });
-                // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
-                // endpoint. It may know pods that started while no federation server was reachable.
-                let rest = by_endpoint.is_some().then(|| Candidate { draining: true, ..candidate.clone() });
-                choices.extend(by_endpoint.into_iter().flatten());
-                let candidate = rest.as_ref().unwrap_or(candidate);
-                self.choices(&item.import.service, port, (candidate, item.traffic), &mut choices);
-            }
-            choices.sort_by_key(|c: &Arc<UpstreamChoice>| (c.priority, c.tier));
+            let choices = self.port_choices(item, port);
             let endpoints = self.endpoints(item, port, &choices);
             self.add_endpoint_addresses((item, port), &choices, &mut by_endpoint_address);
             // No proxy of ours counts the requests at the other end of a ForeignService.
@@ -99,6 +83,28 @@ impl UpstreamBuilder {
             by_endpoint_address,
             affinity: item.import.session_affinity,
         }
+    }
+
+    /// The upstream choices of a port, ordered by priority.
+    pub(super) fn port_choices(&self, item: &OutboundItem, port: &Port) -> Vec<Arc<UpstreamChoice>> {
+        let mut choices = Vec::new();
+        for candidate in &item.import.candidates {
+            if let Some(foreign) = &item.foreign {
+                choices.extend(self.foreign_choice(item, port, candidate, foreign));
+                continue;
+            }
+            let by_endpoint = self.discovered_choices(item, port, candidate).or_else(|| {
+                Some(self.affinity_choices(item, port, candidate)).filter(|named| !named.is_empty())
+            });
+            // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
+            // endpoint. It may know pods that started while no federation server was reachable.
+            let rest = by_endpoint.is_some().then(|| Candidate { draining: true, ..candidate.clone() });
+            choices.extend(by_endpoint.into_iter().flatten());
+            let candidate = rest.as_ref().unwrap_or(candidate);
+            self.choices(&item.import.service, port, (candidate, item.traffic), &mut choices);
+        }
+        choices.sort_by_key(|c: &Arc<UpstreamChoice>| (c.priority, c.tier));
+        choices
     }
 
     /// Groups the candidates of a port, if the import's TrafficPolicy orders clusters.
@@ -253,7 +259,7 @@ impl UpstreamBuilder {
     }
 
     /// Whether a route's target (an endpoint or a gateway) is in this proxy's zone.
-    fn is_same_zone(&self, path: &CandidateRoute) -> bool {
+    pub(super) fn is_same_zone(&self, path: &CandidateRoute) -> bool {
         let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) = path;
         locality.zone.is_some() && *locality == self.locality
     }

@@ -11,6 +11,7 @@ use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_route::access::AccessTable;
+use sealane_route::drain::PortDrain;
 use sealane_route::table::Routing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -67,6 +68,17 @@ pub(crate) struct LocalServiceItem {
     pub(crate) affinity_timeout_s: Option<u32>,
     /// The routes and the TrafficPolicy.
     pub(crate) routing: Option<Arc<RoutingItem>>,
+    /// Whether the Service is merged with the import of the same name.
+    pub(crate) uses_import: bool,
+}
+
+/// What an import means for the local Service that is merged with it.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct LocalNameItem {
+    /// Whether the proxy's cluster has an invalid export of the service.
+    pub(crate) is_export_invalid: bool,
+    /// The drains by Service port. If there are any, they replace the import's.
+    pub(crate) drains: Box<[(u16, PortDrain)]>,
 }
 
 /// The routes and the TrafficPolicy of a Service or an import.
@@ -91,12 +103,21 @@ pub(crate) struct LocalEndpointItem {
     pub(crate) pod_hash: Option<u64>,
     /// Whether the address is no pod's, so that EgressPolicies apply.
     pub(crate) is_outside: bool,
+    /// Whether the endpoint is not ready, but still serves. Only known for a Service that is merged with its import.
+    pub(crate) is_terminating: bool,
 }
 
 impl LocalEndpointItem {
     /// A preferred endpoint of a pod without a proxy.
     pub(crate) fn at(application: SocketAddr) -> Self {
-        LocalEndpointItem { application, meshed: None, fallback: false, pod_hash: None, is_outside: false }
+        LocalEndpointItem {
+            application,
+            meshed: None,
+            fallback: false,
+            pod_hash: None,
+            is_outside: false,
+            is_terminating: false,
+        }
     }
 }
 
@@ -249,7 +270,18 @@ pub(super) fn service(message: wire::LocalService) -> Result<LocalServiceItem, I
         affinity,
         affinity_timeout_s: message.affinity_timeout_s,
         routing,
+        uses_import: message.uses_import,
     })
+}
+
+/// Parses the fields of an `Outbound` for the local name; `None` if they have their defaults.
+pub(super) fn local_name(
+    is_export_invalid: bool,
+    drains: Vec<wire::PortDrain>,
+) -> Result<Option<Box<LocalNameItem>>, InvalidMessage> {
+    let drains = sealane_proto_policy::drain::decode(drains)?.into_iter().collect();
+    let item = LocalNameItem { is_export_invalid, drains };
+    Ok((item != LocalNameItem::default()).then(|| Box::new(item)))
 }
 
 /// Parses a `Routing`. An invalid one invalidates its service: without the rules, calls would go where nobody sent them.
@@ -285,6 +317,7 @@ fn endpoint(message: wire::LocalEndpoint) -> Result<LocalEndpointItem, InvalidMe
         fallback: message.fallback,
         pod_hash: message.pod_hash,
         is_outside: message.outside,
+        is_terminating: message.terminating,
     })
 }
 

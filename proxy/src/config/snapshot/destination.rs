@@ -169,18 +169,35 @@ impl ConfigSnapshot {
 
     /// The ports of imports that can serve calls to a destination: its own, and the backends of its routes.
     pub(crate) fn import_ports(&self, destination: &OutboundDestination) -> BTreeSet<ImportPort> {
-        let matcher = self.resolve(destination).and_then(|to| to.port.routing.as_ref()?.matcher.clone());
-        let rules = matcher.iter().flat_map(|matcher| &matcher.routes().rules);
+        let resolved = self.resolve(destination);
+        let routing = resolved.as_ref().and_then(|to| to.port.routing.as_deref());
+        let rules =
+            routing.iter().flat_map(|routing| &routing.matcher).flat_map(|matcher| &matcher.routes().rules);
         let mut ports = BTreeSet::new();
         for weighted in rules.flat_map(|rule| &rule.backends) {
-            if let Backend::Import { service, port, .. } = &weighted.backend {
-                ports.insert(ImportPort { service: service.clone(), port: *port });
+            match &weighted.backend {
+                Backend::Import { service, port, .. } => {
+                    ports.insert(ImportPort { service: service.clone(), port: *port });
+                }
+                Backend::Local { service, address } if self.is_merged_backend(routing, &weighted.backend) => {
+                    ports.insert(ImportPort { service: service.clone(), port: address.port() });
+                }
+                Backend::Local { .. } | Backend::Invalid(_) => {}
             }
         }
         if let OutboundDestination::Import(own) = destination {
             ports.insert(own.clone());
+        } else if let Some(service) =
+            resolved.as_ref().filter(|to| to.port.is_merged).and_then(|to| to.service)
+        {
+            ports.insert(ImportPort { service: service.clone(), port: destination.port() });
         }
         ports
+    }
+
+    /// Whether a backend is a port of a local Service that is merged with its import.
+    pub(crate) fn is_merged_backend(&self, routing: Option<&PortRouting>, backend: &Backend) -> bool {
+        self.resolve_backend(routing, backend).is_ok_and(|to| to.port.is_merged)
     }
 
     /// The number of the Service port that a destination is; `None` for a port of a pod.

@@ -39,6 +39,8 @@ pub(crate) struct IngressSnapshot {
     pub(crate) client_validations: OrdMap<String, Arc<ClientValidation>>,
     /// The Services of the Gateway's own cluster that its routes name.
     pub(crate) backends: OrdMap<ServiceKey, Arc<IngressBackend>>,
+    /// Whether one of them may be merged with its import.
+    pub(crate) has_local_names: bool,
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
 }
 

@@ -107,6 +107,7 @@ fn cluster_dns() -> ConfigItem {
         ports: vec![(port, vec![endpoint])],
         affinity: SessionAffinity::None,
         affinity_timeout_s: None,
+        uses_import: false,
         routing: None,
     };
     ConfigItem::Local(CLUSTER_DNS.ip(), LocalItem::Service(item))

@@ -4,7 +4,7 @@
 
 use crate::manifests::documents::ParsedDocument;
 use sealane_agent_model::index::{FieldErrors, INBOUND_PORT, IndexedObject, OPEN_PORTS};
-use sealane_core::labels::{MESH_LABEL, OPAQUE_PORTS};
+use sealane_core::labels::{LOCAL_NAME, MESH_LABEL, OPAQUE_PORTS};
 use serde_json::{Map, Value};
 
 const KEY_PREFIX: &str = "sealane.dev/";
@@ -39,8 +39,10 @@ pub(super) fn pod_template_keys(whole: &Value) -> Vec<String> {
 /// The keys whose values the agent's parser checks, both on Kubernetes and in a manifest cluster.
 fn checked_keys(object: &IndexedObject) -> &'static [MetadataKey<'static>] {
     match object {
-        IndexedObject::Service(..) => &[(ANNOTATIONS, OPAQUE_PORTS)],
-        IndexedObject::Namespace(..) => &[MESH],
+        IndexedObject::Service(..) => {
+            &[(ANNOTATIONS, OPAQUE_PORTS), (ANNOTATIONS, LOCAL_NAME), (LABELS, LOCAL_NAME)]
+        }
+        IndexedObject::Namespace(..) => &[MESH, (ANNOTATIONS, LOCAL_NAME), (LABELS, LOCAL_NAME)],
         IndexedObject::Node(..) => &[NETWORK],
         IndexedObject::Pod(_, pod) if pod.mesh.node.has_sidecar() && pod.inbound_port.is_some() => {
             &[MESH, NETWORK, (ANNOTATIONS, INBOUND_PORT), (ANNOTATIONS, OPEN_PORTS)]
@@ -78,6 +80,10 @@ mod tests {
     fn an_invalid_label_or_annotation_is_an_error() {
         for (kind, map, name, valid) in [
             ("Service", "annotations", "sealane.dev/opaque-ports", "80"),
+            ("Service", "annotations", "sealane.dev/local-name", "clusterset"),
+            ("Service", "labels", "sealane.dev/local-name", "cluster"),
+            ("Namespace", "annotations", "sealane.dev/local-name", "clusterset"),
+            ("Namespace", "labels", "sealane.dev/local-name", "clusterset"),
             ("Namespace", "labels", "sealane.dev/mesh", "node"),
             ("Pod", "labels", "sealane.dev/mesh", "sidecar"),
             ("Pod", "annotations", "sealane.dev/inbound-port", "15008"),

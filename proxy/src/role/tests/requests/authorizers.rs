@@ -41,6 +41,7 @@ fn set_endpoints(proxy: &TestProxy, endpoints: Vec<LocalEndpointItem>) {
         ports: vec![(port, endpoints)],
         affinity: SessionAffinity::None,
         affinity_timeout_s: None,
+        uses_import: false,
         routing: None,
     };
     let change =

@@ -62,6 +62,7 @@ fn routing(objects: &[RoutingObject], backends: &[(&str, &[SocketAddr])]) -> Rou
             ports: vec![(port.clone(), apps.iter().map(endpoint).collect())],
             affinity: SessionAffinity::None,
             affinity_timeout_s: None,
+            uses_import: false,
             routing: None,
         };
         local.push((IpAddr::from([127, 77, 1, number]), item));
