@@ -4,6 +4,7 @@ pub mod access;
 pub mod check;
 pub mod clusters;
 pub mod config_objects;
+mod connections;
 pub mod destination;
 pub mod diagnose;
 pub mod expire_leases;

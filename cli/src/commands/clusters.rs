@@ -1,5 +1,6 @@
 //! `sealane clusters`.
 
+use super::connections;
 use anyhow::Result;
 use sealane_api::{Added, Cluster, LeaseState, OneCluster};
 use sealane_client::output::{self, OutputFormat, ago, or_dash};
@@ -13,8 +14,8 @@ use std::time::Duration;
 /// # Errors
 /// Fails if no server responds.
 pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
-    let clusters = client.clusters().await?;
-    output::print(format, &clusters, |answer| {
+    let (clusters, open) = tokio::try_join!(client.clusters(), connections::fetch(client, "by=cluster"))?;
+    connections::print(format, &clusters, open.as_ref(), |answer| {
         let header = [
             "name",
             "state",
@@ -120,7 +121,11 @@ fn lease(c: &Cluster) -> String {
 /// Fails if no server responds, or there is no such cluster.
 pub async fn one(client: &StatusClient, name: &ClusterName, format: OutputFormat) -> Result<()> {
     let answer = client.cluster(name.as_str()).await?;
-    output::print(format, &answer, |OneCluster { cluster, .. }| text(cluster))
+    let open = connections::fetch(client, &format!("cluster={name}")).await?;
+    connections::print(format, &answer, open.as_ref(), |OneCluster { cluster, .. }| {
+        let text = text(cluster);
+        if open.iter().all(|open| open.rows.is_empty()) { text } else { text.trim_end().to_owned() }
+    })
 }
 
 fn text(c: &Cluster) -> String {

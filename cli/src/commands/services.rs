@@ -2,6 +2,7 @@
 
 mod foreign;
 
+use super::connections;
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
 use sealane_api::{Candidate, CandidatePath, Conflict, Endpoints, Export, OneService, Problem, Service};
@@ -22,7 +23,8 @@ pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
     } else {
         Vec::new()
     };
-    output::print(format, &services, |answer| {
+    let open = connections::fetch(client, "by=service").await?;
+    connections::print(format, &services, open.as_ref(), |answer| {
         let header = ["service", "type", "ports", "exported by (ready/all)", "imported by", "conflicts"];
         let notes = answer.services.iter().filter_map(|service| problem_note(service, &problems));
         output::table(header, answer.services.iter().map(row))
@@ -81,7 +83,8 @@ pub async fn one(client: &StatusClient, service: &ServiceKey, format: OutputForm
     }
     let answer = answer?;
     let problems = problems(client, format).await?;
-    output::print(format, &answer, |OneService { service, .. }| {
+    let open = connections::fetch(client, &format!("service={service}")).await?;
+    connections::print(format, &answer, open.as_ref(), |OneService { service, .. }| {
         let table = exports(&service.exports) + &problem_note(service, &problems).unwrap_or_default();
         let conflict = |c: &Conflict| format!("\n{}: {}", c.reason, one_line(c.message.clone()));
         let conflicts: String = service.conflicts.iter().map(conflict).collect();

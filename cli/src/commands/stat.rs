@@ -5,12 +5,13 @@ mod tables;
 pub use tables::StatGrouping;
 pub(super) use tables::{egress_table, latency};
 
+use super::connections;
 use super::watch::WatchArgs;
 use anyhow::Result;
 use sealane_api::OneService;
 use sealane_api::requests::{Requests, ServiceRequests};
 use sealane_client::exit::CommandFailure;
-use sealane_client::output::{self, OutputFormat};
+use sealane_client::output::OutputFormat;
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 
@@ -27,7 +28,7 @@ Examples:
 
 The figures cover the last minute, and lag by up to 15 seconds. SUCCESS is successes divided by the sum of successes and \
 failures. Failures are server errors, \
-timeouts and broken responses. Requests that the mesh REFUSED, or that their clients CANCELLED, count as neither.";
+timeouts and broken responses. Requests that the mesh REFUSED, or that their clients CANCELLED, count as neither. By service and by cluster, the connections that are open now follow.";
 
 /// Arguments of `sealane stat`.
 #[derive(Debug, Clone, clap::Args)]
@@ -67,11 +68,18 @@ pub async fn run(client: &StatusClient, args: &StatArgs, format: OutputFormat) -
     if args.by == StatGrouping::Host && answer.egress.is_none() {
         return Err(old_server());
     }
-    let is_empty = answer.rows.is_empty() && answer.egress.iter().all(|egress| egress.rows.is_empty());
+    let open = match args.by {
+        StatGrouping::Service => connections::fetch(client, &format!("by=edge{filters}")).await?,
+        StatGrouping::Cluster => connections::fetch(client, &format!("by=pair{filters}")).await?,
+        _ => None,
+    };
+    let is_empty = answer.rows.is_empty()
+        && answer.egress.iter().all(|egress| egress.rows.is_empty())
+        && open.iter().all(|open| open.rows.is_empty());
     if let Some(service) = args.service.as_ref().filter(|_| is_empty && answer.unanswered.is_empty()) {
         check_known(client, service).await?;
     }
-    output::print(format, &answer, |answer| tables::text(answer, args.by))
+    connections::print(format, &answer, open.as_ref(), |answer| tables::text(answer, args.by))
 }
 
 /// The servers know a service by its export, its routes or its requests.

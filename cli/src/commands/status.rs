@@ -1,10 +1,12 @@
 //! `sealane status`: the problems, worst first, and then an overview of servers and clusters.
 
+use super::connections;
 use super::token::parse_positive_duration;
 use super::watch::WatchArgs;
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use futures::stream::{FuturesUnordered, StreamExt};
+use sealane_api::connections::Connections;
 use sealane_api::{Freshness, Server, ServerRole, Servers, Severity, Status};
 use sealane_client::credentials::ServerAddress;
 use sealane_client::exit::CommandFailure;
@@ -69,6 +71,9 @@ struct StatusOverview {
     /// The federation's problems; absent if the servers did not report them.
     #[serde(flatten)]
     found: Option<ProblemReport>,
+    /// The open connections to each cluster; absent if the servers did not report them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open_connections: Option<Connections>,
 }
 
 /// Shows problems, servers, leader and clusters, and saves the servers' addresses.
@@ -136,12 +141,13 @@ impl StatusOverview {
             true => leader.iter().map(|(_, leader)| leader.clone()).collect(),
             false => client.context().servers().to_vec(),
         };
-        let (status, better, mut problems_result) = tokio::join!(
+        let (status, better, mut problems_result, open) = tokio::join!(
             client.status(),
             first_with_leader(client, others, leader_timeout),
-            client.problems()
+            client.problems(),
+            connections::fetch(client, "by=cluster")
         );
-        let mut overview = StatusOverview { status: status?, servers, found: None };
+        let mut overview = StatusOverview { status: status?, servers, found: None, open_connections: None };
         match (better, leader) {
             (Some((other, better)), _) => {
                 overview = better;
@@ -170,6 +176,13 @@ impl StatusOverview {
                     .warnings
                     .push(format!("cannot get the list of problems from the servers: {error:#}"));
             }
+        }
+        match open {
+            Ok(open) => overview.open_connections = open,
+            Err(error) => overview
+                .status
+                .warnings
+                .push(format!("cannot get the open connections from the servers: {error:#}")),
         }
         overview.status.warnings.extend(client.context().expiry_warning());
         Ok(overview)
@@ -201,7 +214,7 @@ async fn first_with_leader(
         freshness.leader?;
         // Use the maximum timeout: this server just responded, but its status request may wait for an unresponsive peer.
         let status = timeout(LEADER_TIMEOUT[1], client.status()).await.ok()?.ok()?;
-        Some((client, StatusOverview { status, servers, found: None }))
+        Some((client, StatusOverview { status, servers, found: None, open_connections: None }))
     });
     let mut requests: FuturesUnordered<_> = requests.collect();
     while let Some(problems_result) = requests.next().await {
@@ -212,7 +225,7 @@ async fn first_with_leader(
     None
 }
 
-fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
+fn text(StatusOverview { status, servers, found, open_connections }: &StatusOverview) -> String {
     let problems = found.as_ref().map(|found| found.text(clock::now())).unwrap_or_default();
     let count = |(standing, all): (&String, &u32)| match (standing.as_str(), status.silent_clusters) {
         ("live", silent @ 1..) => format!("{} live, {silent} silent", all.saturating_sub(silent)),
@@ -225,6 +238,8 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
     };
     let drains = status.drains.iter().map(|(name, drain)| one_line(format!("{name} is {}", drain.summary())));
     let drains: String = drains.map(|line| format!("drain       {line}\n")).collect();
+    let open = open_connections.as_ref().and_then(connections::summary);
+    let open = open.map(|open| format!("connections {open}\n")).unwrap_or_default();
     let rows = servers.iter().map(|s| {
         [
             s.id.to_string(),
@@ -236,7 +251,7 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         ]
     });
     let mut text = format!(
-        "{problems}federation  {} ({})\nrevision    {}\nclusters    {}\n{drains}{agents}services    {}\n\n{}",
+        "{problems}federation  {} ({})\nrevision    {}\nclusters    {}\n{drains}{agents}services    {}\n{open}\n{}",
         status.federation,
         status.trust_domain,
         freshness(&status.freshness),
@@ -293,6 +308,7 @@ mod tests {
         StatusOverview {
             status,
             servers: Vec::new(),
+            open_connections: None,
             found: Some(ProblemReport { problems, unanswered: Vec::new() }),
         }
     }

@@ -91,6 +91,13 @@ fn problems_of(name: &str) -> Problems {
     answer(&fresh(json!({"problems": problems, "unanswered": [3]})))
 }
 
+fn connections_of(name: &str) -> sealane_api::connections::Connections {
+    let row =
+        json!({"service": name, "from_cluster": name, "to_cluster": name, "open": 3, "recent_requests": 0});
+    let unreported = json!({"cluster": name, "reason": "outdated_agent"});
+    answer(&fresh(json!({"unanswered": [], "rows": [row], "more": 0, "unreported": [unreported]})))
+}
+
 fn traffic_of(name: &str) -> Traffic {
     answer(&fresh(
         json!({"unanswered": [], "pairs": [{"from": name, "to": name, "service": name, "connections": 9,
@@ -110,6 +117,7 @@ fn cluster_pages_escape_user_input() {
     let answers = clusters::ClustersPageData {
         clusters: Arc::new(clusters),
         traffic: Ok(Arc::new(traffic_of(&evil))),
+        open: Ok(connections_of(&evil)),
         problems: Ok(problems_of(&evil)),
         servers: Ok(answer::<Servers>(&fresh(json!({"servers": [server]})))),
     };
@@ -119,7 +127,13 @@ fn cluster_pages_escape_user_input() {
     assert_escaped(
         "cluster",
         cluster::render(
-            &cluster::ClusterPageData { cluster: one.cluster, foreign: one.foreign, problems, traffic },
+            &cluster::ClusterPageData {
+                cluster: one.cluster,
+                foreign: one.foreign,
+                problems,
+                traffic,
+                open: Ok(connections_of(&evil)),
+            },
             NOW,
         ),
     );
@@ -137,6 +151,7 @@ fn a_drained_cluster_is_marked_on_the_map_and_in_the_table() {
     let answers = clusters::ClustersPageData {
         clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
         traffic: Err(refusal()),
+        open: Err(refusal()),
         problems: Err(refusal()),
         servers: Err(refusal()),
     };
@@ -190,6 +205,7 @@ fn federation(clusters: usize, regions: usize) -> clusters::ClustersPageData {
     clusters::ClustersPageData {
         clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
         traffic: Err(refusal()),
+        open: Err(refusal()),
         problems: Err(refusal()),
         servers: Err(refusal()),
     }

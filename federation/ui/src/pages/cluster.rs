@@ -9,6 +9,7 @@ use crate::components::{
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Path;
 use maud::{Markup, html};
+use sealane_api::connections::Connections;
 use sealane_api::{
     Cluster, ForeignObject, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays,
 };
@@ -22,18 +23,21 @@ pub(crate) struct ClusterPageData {
     pub(crate) foreign: Vec<ForeignObject>,
     pub(crate) problems: Result<Problems, PageError>,
     pub(crate) traffic: Result<Traffic, PageError>,
+    pub(crate) open: Result<Connections, PageError>,
 }
 
 /// Serves `/ui/clusters/{name}`.
 pub(crate) async fn page(client: PageApiClient, Path(name): Path<String>) -> Result<HtmlPage, PageError> {
-    let (one, traffic) = (
+    let (one, traffic, open) = (
         format!("clusters/{}", percent_encode(&name)),
         format!("traffic{}", query([("cluster", Some(name.as_str()))])),
+        format!("connections{}", query([("cluster", Some(name.as_str()))])),
     );
-    let (found, problems, traffic) = tokio::join!(
+    let (found, problems, traffic, open) = tokio::join!(
         client.fetch::<OneCluster>(&one),
         client.fetch::<Problems>("problems"),
-        client.fetch::<Traffic>(&traffic)
+        client.fetch::<Traffic>(&traffic),
+        client.fetch::<Connections>(&open)
     );
     let OneCluster { freshness, cluster, foreign, .. } = match found {
         Ok(found) => found,
@@ -48,7 +52,7 @@ pub(crate) async fn page(client: PageApiClient, Path(name): Path<String>) -> Res
             .await;
         }
     };
-    let content = render(&ClusterPageData { cluster, foreign, problems, traffic }, clock::now());
+    let content = render(&ClusterPageData { cluster, foreign, problems, traffic, open }, clock::now());
     Ok(HtmlPage {
         title: format!("Cluster {name}"),
         section: NavSection::Clusters,
@@ -75,6 +79,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
         }
         .columns { (agent(it, now)) (connectivity(it, now)) }
         @if !answers.foreign.is_empty() { (super::foreign::section(&answers.foreign)) }
+        (connections::open_section(&answers.open, |_| true))
         @match &answers.traffic {
             Ok(found) => { (connections::section(&found.pairs)) }
             Err(refusal) => { (unavailable_note("Connections", refusal)) }

@@ -9,6 +9,7 @@ use crate::health::severity_level;
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
+use sealane_api::connections::Connections;
 use sealane_api::{
     Cluster, Clusters, LaneVerdict, Pair, Problem, Problems, Server, ServerRole, Servers, Standing, Traffic,
 };
@@ -35,6 +36,7 @@ pub(crate) struct ClustersPageParams {
 pub(crate) struct ClustersPageData {
     pub(crate) clusters: Arc<Clusters>,
     pub(crate) traffic: Result<Arc<Traffic>, PageError>,
+    pub(crate) open: Result<Connections, PageError>,
     pub(crate) problems: Result<Problems, PageError>,
     pub(crate) servers: Result<Servers, PageError>,
 }
@@ -44,13 +46,14 @@ pub(crate) async fn page(
     client: PageApiClient,
     Query(params): Query<ClustersPageParams>,
 ) -> Result<HtmlPage, PageError> {
-    let (clusters, traffic, problems, servers) = tokio::join!(
+    let (clusters, traffic, open, problems, servers) = tokio::join!(
         client.clusters(),
         client.traffic(),
+        client.fetch::<Connections>("connections?by=pair"),
         client.fetch::<Problems>("problems"),
         client.fetch::<Servers>("servers")
     );
-    let answers = ClustersPageData { clusters: clusters?, traffic, problems, servers };
+    let answers = ClustersPageData { clusters: clusters?, traffic, open, problems, servers };
     let freshness = Some(answers.clusters.freshness.clone());
     let content = render(&answers, &params);
     Ok(HtmlPage { title: "Clusters".to_owned(), section: NavSection::Clusters, freshness, content })
@@ -167,6 +170,7 @@ pub(crate) fn render(answers: &ClustersPageData, params: &ClustersPageParams) ->
         (trimmed_param(params.q.as_ref()).to_lowercase(), trimmed_param(params.region.as_ref()));
     let total = all.len();
     let rows: Vec<ClusterRow<'_>> = all.into_iter().filter(|row| row.matches_filter(&text, region)).collect();
+    let shown: BTreeSet<&str> = rows.iter().map(|row| row.cluster.name.as_str()).collect();
     html! {
         @if let Err(refusal) = &answers.problems { (unavailable_note("Problems", refusal)) }
         (drain::notes(rows.iter().map(|row| row.cluster), clock::now()))
@@ -183,6 +187,7 @@ pub(crate) fn render(answers: &ClustersPageData, params: &ClustersPageParams) ->
             }
         }
         (lanes(&rows, pairs))
+        (connections::open_section(&answers.open, |open| shown.contains(open.to_cluster.as_str()) || open.from_cluster.as_deref().is_some_and(|from| shown.contains(from))))
         @if let Err(refusal) = &answers.traffic { (unavailable_note("Connections", refusal)) }
         (servers(&answers.servers))
     }

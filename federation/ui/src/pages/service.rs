@@ -17,6 +17,7 @@ use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use sealane_api::config_objects::ConfigObjects;
+use sealane_api::connections::Connections;
 use sealane_api::requests::{RequestPoint, ServiceRequests};
 use sealane_api::{Explanation, History, OneService, Problems, Service, Traffic};
 use sealane_core::name::ClusterName;
@@ -51,6 +52,7 @@ struct ServicePage {
     points: Vec<RequestPoint>,
     traffic: ServiceTraffic,
     connections: Result<Traffic, PageError>,
+    open: Result<Connections, PageError>,
     objects: Result<ConfigObjects, PageError>,
     changes: Result<History, PageError>,
     explanation: Option<Result<Explanation, PageError>>,
@@ -68,12 +70,14 @@ pub(crate) async fn page(
     let filter = query([("service", Some(name.as_str()))]);
     let (one, details, pairs) =
         (format!("services/{path}"), format!("requests/{path}"), format!("traffic{filter}"));
-    let (exported, details, traffic, problems, connections) = tokio::join!(
+    let open = format!("connections{filter}");
+    let (exported, details, traffic, problems, connections, open) = tokio::join!(
         client.fetch::<OneService>(&one),
         client.fetch::<ServiceRequests>(&details),
         ServiceTraffic::fetch(&client, &name),
         client.fetch::<Problems>("problems"),
         client.fetch::<Traffic>(&pairs),
+        client.fetch::<Connections>(&open),
     );
     let (ServiceRequests { freshness, points, .. }, traffic) = (details?, traffic?);
     let (exported, not_found) = match exported {
@@ -102,6 +106,7 @@ pub(crate) async fn page(
         points,
         traffic,
         connections,
+        open,
         objects,
         changes,
         explanation,
@@ -171,6 +176,7 @@ impl ServicePage {
             }
             .columns {
                 @if let Some(it) = exported { (panel("exports", "Exports", exports::render(it, now))) }
+                (connections::open_section(&self.open, |_| true))
                 @match &self.connections {
                     Ok(found) => { (connections::section(&found.pairs)) }
                     Err(error) if error.status == StatusCode::NOT_FOUND => {}

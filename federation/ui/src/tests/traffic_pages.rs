@@ -168,6 +168,7 @@ fn markup_everywhere(path: &str) -> Option<Value> {
             json!({"problems": [with(problem("service", &evil, &evil), more)], "unanswered": []})
         }
         "traffic" => json!(traffic_of(&evil)),
+        "connections" => json!(connections_of(&evil)),
         "history" => json!({"entries": [change], "more": false, "recorded_by": 1, "unanswered": []}),
         "requests" => with(
             rows(&[]),
