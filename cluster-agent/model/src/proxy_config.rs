@@ -343,6 +343,13 @@ impl SharedProxyConfig {
         self.peers.get(cluster).is_some_and(|peer| !peer.probes.is_empty())
     }
 
+    /// Whether this cluster is drained so that its Gateways fail their health check.
+    #[must_use]
+    pub fn drains_gateways(&self, own: &LocalCluster) -> bool {
+        let own = self.items.get(&ViewKey::Peer(own.cluster.clone()));
+        matches!(own, Some(ViewItem::Peer(peer)) if peer.drain.as_ref().is_some_and(|drain| drain.spec.gateways))
+    }
+
     /// Applies this cluster's gateway ports. Returns whether anything changed.
     pub fn update_gateway_ports(&mut self, own: &LocalCluster, gateway_ports: &Arc<GatewayPortMap>) -> bool {
         self.gateway_imports.update(&own.cluster, &self.outbound, gateway_ports)

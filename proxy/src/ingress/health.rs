@@ -13,6 +13,8 @@ use std::sync::Arc;
 pub(crate) enum Unhealthy {
     #[error("the proxy is starting or stopping, or has no valid identity")]
     NotReady,
+    #[error("the cluster is drained; this Gateway still serves")]
+    Drained,
     #[error("no listener is usable")]
     NoListener,
     #[error("no usable listener has a route")]
@@ -35,6 +37,9 @@ pub(crate) fn check(
     now: u64,
 ) -> Result<(), Unhealthy> {
     let ingress = snapshot.ingress.as_ref().ok_or(Unhealthy::NotReady)?;
+    if ingress.is_drained {
+        return Err(Unhealthy::Drained);
+    }
     let is_usable =
         |listener: &Listener| ingress.can_serve(listener) && !unbound_ports.contains(&listener.port);
     let Some(host) = host.map(HostPattern::as_str) else {

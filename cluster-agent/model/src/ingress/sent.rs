@@ -32,6 +32,7 @@ pub struct SentIngress {
     endpoint_versions: OrdMap<ServiceKey, u64>,
     routes: Arc<RouteTables>,
     rate_limit: Option<wire::RateLimit>,
+    is_drained: bool,
 }
 
 impl SentIngress {
@@ -49,6 +50,7 @@ impl SentIngress {
             endpoint_versions,
             routes,
             rate_limit: None,
+            is_drained: false,
         }
     }
 
@@ -62,13 +64,14 @@ impl SentIngress {
         services_of(TargetKind::Import, &self.gateway.backends).chain(of_local_names).cloned().collect()
     }
 
-    /// What brings the proxy up to date; `None` if it is.
+    /// What brings the proxy up to date; `None` if it is. `is_drained` makes it fail its health check.
     pub fn next_delta(
         &mut self,
         translation: &Translation,
         index: &ClusterIndex,
         own: &LocalCluster,
         routes: &Arc<RouteTables>,
+        is_drained: bool,
     ) -> Option<wire::IngressDelta> {
         let unprovisioned = translation.unprovisioned.get(&self.name);
         let new =
@@ -115,8 +118,11 @@ impl SentIngress {
             &mut self.rate_limit,
             index.gateway_rate_limit(&self.pod.namespace, &self.name.name),
         );
-        let has_changes = old_limit != self.rate_limit || delta != wire::IngressDelta::default();
-        has_changes.then(|| wire::IngressDelta { rate_limit: self.rate_limit.clone(), ..delta })
+        let was_drained = std::mem::replace(&mut self.is_drained, is_drained);
+        let has_changes = old_limit != self.rate_limit
+            || was_drained != is_drained
+            || delta != wire::IngressDelta::default();
+        has_changes.then(|| wire::IngressDelta { rate_limit: self.rate_limit.clone(), is_drained, ..delta })
     }
 
     /// The Services whose endpoints or TrafficPolicy may have changed since the last delta.

@@ -73,7 +73,13 @@ impl<'a> GatewaySubscriber<'a> {
             return Err(Refusal::unavailable(reason.to_string()));
         }
         let index = agent.index.read().unwrap_or_else(PoisonError::into_inner);
-        let delta = sent.next_delta(&state.translation, &index, &agent.own, &now.routes);
+        let delta = sent.next_delta(
+            &state.translation,
+            &index,
+            &agent.own,
+            &now.routes,
+            now.drains_gateways(&agent.own),
+        );
         items.set_ingress_imports(sent.imports());
         Ok(delta)
     }

@@ -165,6 +165,28 @@ async fn ports_and_health_follow_the_configuration() {
 }
 
 #[tokio::test]
+async fn a_drained_gateway_fails_only_its_health_check_also_after_a_restart() {
+    let port = closed_address();
+    let mut ingress = TestIngress::start(echo_gateway(vec![listener_at(port, Tcp, "")], &[]).await).await;
+    let drained = |is_drained| wire::IngressDelta { is_drained, ..Default::default() };
+    for (is_drained, status) in [(true, 503), (false, 200), (true, 503)] {
+        ingress.change(drained(is_drained)).await;
+        assert_eq!(
+            [ingress.health("/healthz").await, ingress.health("/healthz?host=a.test").await],
+            [status; 2]
+        );
+    }
+    let saved = ConfigStore::with_keys(&ingress.setup.directory.path().join("keys"));
+    let is_saved =
+        |(_, delta): (_, crate::config::encoded::SplitDelta)| delta.rest.version == ingress.version;
+    eventually("the drain is saved", || saved.load().is_some_and(is_saved)).await;
+    ingress.setup.stop.cancel();
+    ingress.restart().await;
+    assert_eq!((ingress.health("/healthz").await, get(ingress.admin, "/readyz").await.0), (503, 200));
+    assert_round_trip(port).await;
+}
+
+#[tokio::test]
 async fn a_gateway_without_routes_is_ready_but_not_healthy() {
     let routed = echo_gateway(vec![listener_at(closed_address(), Tcp, "")], &[]).await;
     let mut ingress =

@@ -83,6 +83,7 @@ impl SnapshotBuilder {
             settings: gateway.settings.clone(),
             trusted: gateway.trusted.clone(),
             is_missing: gateway.is_missing,
+            is_drained: items.is_drained,
             ports,
             listeners: Arc::clone(listeners),
             tls,

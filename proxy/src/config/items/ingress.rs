@@ -68,6 +68,8 @@ pub(crate) struct IngressItems {
     pub(crate) certificates: ItemMap<String, wire::IngressCertificate, Arc<CertifiedKey>>,
     pub(crate) backends: ItemMap<ServiceKey, wire::IngressBackend, BackendItem>,
     rate_limit: Option<wire::RateLimit>,
+    /// Whether the cluster is drained with `--gateways`.
+    pub(crate) is_drained: bool,
 }
 
 /// The key of a virtual host, which can be read even if its tables are invalid.
@@ -129,7 +131,14 @@ impl IngressItems {
             });
             backends.insert(key, item);
         }
-        Ok(IngressItems { gateway, hosts, certificates, backends, rate_limit: delta.rate_limit })
+        Ok(IngressItems {
+            gateway,
+            hosts,
+            certificates,
+            backends,
+            rate_limit: delta.rate_limit,
+            is_drained: delta.is_drained,
+        })
     }
 
     /// The certificate of a Secret, if there is a valid one.
@@ -170,6 +179,7 @@ impl IngressItems {
             certificates: self.certificates.values().map(|item| item.message.clone()).collect(),
             backends: self.backends.values().map(|item| item.message.clone()).collect(),
             rate_limit: self.rate_limit.clone(),
+            is_drained: self.is_drained,
             ..wire::IngressDelta::default()
         }
     }

@@ -30,6 +30,8 @@ pub(crate) struct IngressSnapshot {
     pub(crate) trusted: Vec<Cidr>,
     /// Whether the agent serves no such Gateway.
     pub(crate) is_missing: bool,
+    /// Whether the cluster is drained with `--gateways`. Only the health check depends on it.
+    pub(crate) is_drained: bool,
     /// The ports to listen on.
     pub(crate) ports: OrdMap<u16, PortProtocol>,
     pub(crate) listeners: Arc<[Listener]>,

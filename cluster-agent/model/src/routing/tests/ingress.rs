@@ -47,7 +47,10 @@ impl Stream {
     fn delta(&mut self, Cluster { index, common, .. }: &Cluster) -> String {
         self.state = self.builder.update(index, common).or(self.state.take());
         let translation = &self.state.as_ref().unwrap().translation;
-        let delta = self.gateway.next_delta(translation, index, &own(), &common.routes).unwrap_or_default();
+        let delta = self
+            .gateway
+            .next_delta(translation, index, &own(), &common.routes, common.drains_gateways(&own()))
+            .unwrap_or_default();
         self.items.set_ingress_imports(self.gateway.imports());
         let (upserts, deletes) = self.items.next_delta(index, &own(), common);
         let mut parts = Vec::from_iter(delta.gateway.map(|_| "gateway".to_owned()));
