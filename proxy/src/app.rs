@@ -399,6 +399,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     background.spawn(discovery.run(probed));
     background.spawn(endpoint_discovery::run(Arc::clone(&context)));
     background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
+    background.spawn(crate::outbound::cluster_drain::run(Arc::clone(&context)));
     background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
     background.spawn(export_spans(Arc::clone(&context)));
     if args.probe || args.role == Role::Gateway {

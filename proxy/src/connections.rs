@@ -3,6 +3,7 @@
 //! | connection | checked again by | ended through |
 //! |---|---|---|
 //! | inbound | one task for all, `inbound::revocation`, so that an idle connection needs no check of its own | [`RevocationSignal`] |
+//! | outbound, to a drained cluster | one task for all, `outbound::cluster_drain` | [`RevocationSignal`] |
 //! | TCP to an outside host, or at an ingress | its [`PolicyCheck`] | [`RevocationSignal`] |
 //! | an upgrade, a tunnel, or HTTP to outside hosts | its [`PolicyCheck`] | a reset of the client's stream |
 //!
@@ -18,7 +19,9 @@ mod policy_watch;
 mod record;
 mod report;
 mod revocation;
+mod routed;
 mod stats;
+mod usage;
 
 pub(crate) use drain::Drain;
 pub(crate) use guard::ConnectionGuard;
@@ -27,7 +30,9 @@ pub(crate) use policy_watch::{PolicyChanges, PolicyCheck, PolicyKind, PolicyWatc
 pub(crate) use record::{ConnectionInfo, OpenConnection};
 pub(crate) use report::StatsReporter;
 pub(crate) use revocation::{RevocationReason, RevocationSignal};
+pub(crate) use routed::{RoutedConnection, RoutedTo};
 pub(crate) use stats::HangExemption;
+pub(crate) use usage::{ConnectionUsage, UsageHandle};
 
 use crate::io::byte_count::ByteCounters;
 use crate::telemetry::connection_stats::{AppHangDetector, ConnectionStats};
@@ -35,7 +40,7 @@ use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use crate::telemetry::observed_calls::CallBuffer;
 use log::{ConnectionDump, ConnectionLog};
 use record::ConnectionRecord;
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{ClusterName, ServiceKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -58,6 +63,8 @@ pub(crate) struct ConnectionRegistry {
     /// Whether the agent is older, and learns of error responses only as failed connections.
     reports_errors_as_failures: AtomicBool,
     app_activity: Mutex<AppHangDetector>,
+    /// When a drain last closed a pooled connection to each cluster.
+    drain_closes: Mutex<BTreeMap<ClusterName, u64>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -79,6 +86,7 @@ impl ConnectionRegistry {
             calls: Mutex::default(),
             reports_errors_as_failures: AtomicBool::new(false),
             app_activity: Mutex::default(),
+            drain_closes: Mutex::default(),
         })
     }
 
@@ -106,6 +114,8 @@ impl ConnectionRegistry {
             traffic: ByteCounters::new(all_sent, all_received),
             counted: [AtomicU64::new(0), AtomicU64::new(0)],
             unanswered: AtomicBool::new(false),
+            usage: usage::AtomicUsage::default(),
+            is_retired: AtomicBool::new(false),
             info: Mutex::new(ConnectionInfo { service: service.cloned(), ..ConnectionInfo::default() }),
             revoked: Arc::default(),
         });

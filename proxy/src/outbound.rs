@@ -14,6 +14,7 @@
 mod backend_tls;
 pub(crate) mod call;
 pub(crate) mod capture;
+pub(crate) mod cluster_drain;
 mod connect;
 pub(crate) mod connection_route;
 pub(crate) mod egress;
@@ -155,7 +156,7 @@ fn admit(
     let configured = service.filter(|service| !is_import || snapshot.outbound.contains_key(service));
     let connection = context.connections.begin(TrafficDirection::Outbound, configured, from);
     let route = resolved.ok_or_else(|| ConnectionRouteError::absent(destination)).and_then(|resolved| {
-        connection_route::route(&snapshot, resolved, from.ip(), None, server_name?.as_deref())
+        connection_route::route(&snapshot, resolved, &connection, None, server_name?.as_deref())
     });
     match route {
         Ok(route) => match service_endpoint::first_if_all_refused(&route.port) {

@@ -96,7 +96,7 @@ pub use repair::check::fuzz_repair;
 pub use request_limiter::{RequestLimiter, RequestPermit};
 pub use sealane_balance::retry::RetryCause;
 pub use selector::{EndpointPin, EndpointSelector, UpstreamProtocol};
-pub use stream::{ConnectFuture, UpstreamStream};
+pub use stream::{ConnectFuture, StreamUse, UpstreamStream};
 pub use write_rate::WriteRate;
 
 #[cfg(test)]

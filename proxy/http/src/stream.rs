@@ -16,6 +16,17 @@ const ANNOUNCED_CLOSE_TIMEOUT: Duration = Duration::from_millis(10);
 /// Opens an upstream connection.
 pub type ConnectFuture = BoxFuture<'static, Result<Box<dyn UpstreamStream>, ProxyError>>;
 
+/// What a connection to an application carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamUse {
+    /// Ordinary requests, or nothing.
+    Requests,
+    /// Streams that outlast its latest request, such as a gRPC watch.
+    LongLived,
+    /// The bytes after an upgrade. It never carries a request again.
+    Upgraded,
+}
+
 /// A connection to an application. Dropping it before both directions have ended resets it.
 pub trait UpstreamStream: AsyncBufRead + AsyncWrite + Any + Unpin + Send {
     /// Whether the application has accepted the connection. Until then, only data that can be sent again is written.
@@ -38,6 +49,9 @@ pub trait UpstreamStream: AsyncBufRead + AsyncWrite + Any + Unpin + Send {
     fn has_own_socket(&self) -> bool {
         false
     }
+
+    /// Tells the connection what it carries: an HTTP/1 pool at each reuse, and an HTTP/2 pool every second.
+    fn set_use(&mut self, _stream_use: StreamUse) {}
 
     /// Whether the connection may carry another request.
     fn is_reusable(&mut self) -> bool;

@@ -2,7 +2,8 @@
 //!
 //! The identities in a record come from that connection's certificates, never from the configuration.
 
-use super::{RevocationSignal, lock};
+use super::usage::AtomicUsage;
+use super::{RevocationSignal, RoutedTo, lock};
 use crate::authz::pod_access::PodAccess;
 use crate::io::byte_count::ByteCounters;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
@@ -40,6 +41,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) upstream: Option<String>,
     /// The import and its port that an outbound connection reached, after any route.
     pub(crate) import_port: Option<(ServiceKey, u16)>,
+    /// The port from whose candidates an outbound connection picks.
+    pub(crate) routed: Option<Box<RoutedTo>>,
     /// The destination, if it is outside the cluster.
     pub(crate) outside: Option<Box<OutsideTarget>>,
     /// The local application that the connection reached.
@@ -101,6 +104,9 @@ pub(super) struct ConnectionRecord {
     pub(super) counted: [AtomicU64; 2],
     /// Whether the connection was already counted as unanswered by the application, itself or by its requests.
     pub(super) unanswered: AtomicBool,
+    pub(super) usage: AtomicUsage,
+    /// Whether a drain has taken the connection out of its pool.
+    pub(super) is_retired: AtomicBool,
     pub(super) info: Mutex<ConnectionInfo>,
     pub(super) revoked: Arc<RevocationSignal>,
 }

@@ -28,6 +28,8 @@ pub(crate) struct StatsReporter {
     counted_since: Instant,
     /// Whether the last report had ejections. The agent keeps them until the next one.
     has_ejections: bool,
+    /// The same for open connections.
+    has_open_connections: bool,
 }
 
 impl StatsReporter {
@@ -39,6 +41,7 @@ impl StatsReporter {
             reported_expiry: None,
             counted_since: Instant::now(),
             has_ejections: false,
+            has_open_connections: false,
         }
     }
 
@@ -73,7 +76,12 @@ impl StatsReporter {
         let (requests, limit) = (metrics.requests.take_report(), metrics.last_refusal.take_limit());
         let refusal = metrics.last_refusal.take_refusal();
         let had_ejections = std::mem::replace(&mut self.has_ejections, !requests.ejections.is_empty());
+        let open = self.connections.sample_open_connections();
+        let had_open_connections =
+            std::mem::replace(&mut self.has_open_connections, !open.entries.is_empty());
         let is_empty = failures.is_empty()
+            && open.entries.is_empty()
+            && !had_open_connections
             && traffic.is_empty()
             && requests == RequestSummary::default()
             && !had_ejections
@@ -87,7 +95,7 @@ impl StatsReporter {
             requests,
             limit,
             refusal,
-            open_connections: None,
+            open_connections: Some(open),
         })
     }
 }
@@ -121,6 +129,23 @@ mod tests {
             let report = reporter.take_report().unwrap();
             assert_eq!((report.failures.len(), report.requests.proxy_errors.len()), (failures, 1));
         }
+    }
+
+    #[tokio::test]
+    async fn open_connections_are_in_every_report_until_one_says_zero() {
+        let connections = ConnectionRegistry::for_test();
+        let identity = crate::tls::tests::identity("east.fed", "ns/shop/sa/cart");
+        let mut reporter = StatsReporter::new(Arc::clone(&connections), identity);
+        let mut open = || {
+            let entries = reporter.take_report()?.open_connections.unwrap().entries;
+            Some(entries.values().map(|counts| counts.open).sum::<u64>())
+        };
+        let (service, from) = ("shop/db".parse().unwrap(), "127.0.0.1:1".parse().unwrap());
+        let connection = connections.begin(TrafficDirection::Outbound, Some(&service), from);
+        connection.update(|info| info.cluster = Some("west".parse().unwrap()));
+        assert_eq!([open(), open()], [Some(1), Some(1)]);
+        connection.end(ConnectionResult::Closed, "");
+        assert_eq!([open(), open()], [Some(0), None]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,6 +21,8 @@ pub(crate) enum RevocationReason {
     /// The connection is relayed as opaque TCP, and a new policy applies to each request on its port.
     NeedsRequestChecks,
     ClusterRemoved,
+    /// The called cluster is drained with `--close-after`. This is no failure.
+    ClusterDrained,
     SourceReassigned,
     MemoryExceeded,
 }
@@ -38,6 +40,9 @@ impl RevocationReason {
             Self::EgressDenied => "the pod's EgressPolicies no longer allow this connection",
             Self::NeedsRequestChecks => {
                 "the port has a new access rule or rate limit for requests: reconnect"
+            }
+            Self::ClusterDrained => {
+                "the called cluster is drained, and its connections are closed (--close-after)"
             }
             Self::ClusterRemoved => "the peer's cluster was removed",
             Self::SourceReassigned => "the caller's address was released or now belongs to another workload",

@@ -224,7 +224,9 @@ impl DiscoveryClient {
         if let Some(mut stats) =
             self.stats_reporter.as_mut().and_then(StatsReporter::take_report).map(|r| r.to_wire())
         {
-            stats.requests.take_if(|_| !self.agent_has(hello::FEATURE_REQUESTS));
+            if !self.agent_has(hello::FEATURE_REQUESTS) {
+                (stats.requests, stats.open_connections) = (None, None);
+            }
             send(requests, Request::Experience(stats))?;
         }
         if self.agent_has(hello::FEATURE_LOCAL_CALLS)

@@ -4,7 +4,7 @@ use super::audited_requests::AuditedRequests;
 use super::port_policy::service_of_port;
 use crate::authz::audit::describe;
 use crate::authz::pod_access::PodAccess;
-use crate::connections::{ConnectionGuard, HangExemption};
+use crate::connections::{ConnectionGuard, ConnectionUsage, HangExemption, UsageHandle};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::telemetry::metrics::ProxyMetrics;
@@ -47,6 +47,14 @@ struct InboundRecorder {
     /// When the caller last sent bytes.
     last_received: Instant,
     hang_exemption: HangExemption,
+    usage: UsageHandle,
+}
+
+impl Drop for InboundRecorder {
+    /// What follows is not HTTP, as after an upgrade.
+    fn drop(&mut self) {
+        self.usage.set(ConnectionUsage::Opaque);
+    }
 }
 
 /// A request in flight.
@@ -76,6 +84,7 @@ impl RequestRecorder for InboundRecorder {
     type Request = InboundRequest;
 
     fn begin(&mut self, request: &impl RouteRequest) -> InboundRequest {
+        self.usage.set(ConnectionUsage::Requests);
         let began = self.last_received;
         InboundRequest {
             began,
@@ -171,6 +180,7 @@ impl<'a, S> ObservedStream<'a, S> {
                     closed_by: None,
                     last_received: Instant::now(),
                     hang_exemption: connection.hang_exemption(),
+                    usage: connection.usage_handle(),
                 };
                 Box::new(HttpObserver::new(recorder, Limits::default()))
             });

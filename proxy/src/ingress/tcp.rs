@@ -71,7 +71,7 @@ impl TcpRelay {
         let snapshot = context.current.load();
         let service = self.backend.service().or(snapshot.ingress.as_ref().map(|ingress| &ingress.service));
         let connection = context.connections.begin(TrafficDirection::Outbound, service, self.from);
-        let route = match route_to_backend(&snapshot, &self.backend, self.from.ip()) {
+        let route = match route_to_backend(&snapshot, &self.backend, &connection) {
             Ok(route) => route,
             Err(error) => {
                 return connection.fail(ConnectionResult::Refused, error.to_string(), &[error.to_failure()]);

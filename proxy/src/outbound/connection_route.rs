@@ -6,6 +6,7 @@ use crate::config::snapshot::destination::{
 };
 use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{ConfigSnapshot, DrawPurpose, OutboundPort};
+use crate::connections::{ConnectionGuard, RoutedTo};
 use crate::io::relay::ReplayBuffer;
 use crate::outbound::call::DelegatedCaller;
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -13,7 +14,6 @@ use crate::tls::read_hello::{self, HelloReadError};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
 use sealane_route::table::Backend;
-use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 
@@ -26,13 +26,17 @@ pub(crate) struct ConnectionRoute {
 }
 
 impl ConnectionRoute {
+    /// Picks the view of the backend's port, and records the backend for the connection.
     fn new(
+        connection: &ConnectionGuard,
         destination: ResolvedDestination<'_>,
         policy_hash: Option<u64>,
         client_hash: impl FnOnce() -> u64,
     ) -> Self {
         let has_affinity = destination.affinity == SessionAffinity::ClientIp;
         let affinity_hash = policy_hash.or_else(|| has_affinity.then(client_hash));
+        let (backend, port) = (destination.service.cloned(), Arc::downgrade(&destination.port.health));
+        connection.update(|info| info.routed = Some(Box::new(RoutedTo { backend, port, affinity_hash })));
         let port = destination.port.for_call(|purpose| client_draw(affinity_hash, purpose));
         ConnectionRoute { port, affinity_hash }
     }
@@ -103,10 +107,11 @@ pub(crate) async fn read_server_name(
 pub(crate) fn route(
     snapshot: &ConfigSnapshot,
     destination: ResolvedDestination<'_>,
-    client: IpAddr,
+    connection: &ConnectionGuard,
     caller: Option<&DelegatedCaller>,
     server_name: Option<&str>,
 ) -> Result<ConnectionRoute, ConnectionRouteError> {
+    let client = caller.and_then(|caller| caller.source).unwrap_or(connection.source().ip());
     let routing = destination.port.routing.clone();
     let policy_hash = routing
         .as_deref()
@@ -123,7 +128,7 @@ pub(crate) fn route(
         }
         None => destination,
     };
-    Ok(ConnectionRoute::new(destination, policy_hash, || client_hash(client, caller)))
+    Ok(ConnectionRoute::new(connection, destination, policy_hash, || client_hash(client, caller)))
 }
 
 /// Picks the group of clusters for a connection from an ingress. The backend's TrafficPolicy applies, but not its routes.
@@ -133,11 +138,11 @@ pub(crate) fn route(
 pub(crate) fn route_to_backend(
     snapshot: &ConfigSnapshot,
     backend: &Backend,
-    client: IpAddr,
+    connection: &ConnectionGuard,
 ) -> Result<ConnectionRoute, ConnectionRouteError> {
     let whole_port = OutboundDestination::of_ingress_backend(backend).and_then(|to| snapshot.resolve(&to));
     let by_policy = whole_port
         .is_some_and(|to| to.port.routing.as_deref().is_some_and(PortRouting::has_address_affinity));
-    let hash = || client_hash(client, None);
-    Ok(ConnectionRoute::new(snapshot.resolve_backend(None, backend)?, by_policy.then(hash), hash))
+    let hash = || client_hash(connection.source().ip(), None);
+    Ok(ConnectionRoute::new(connection, snapshot.resolve_backend(None, backend)?, by_policy.then(hash), hash))
 }

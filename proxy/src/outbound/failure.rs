@@ -39,7 +39,7 @@ pub(super) struct RelayFailure {
     pub(super) decision: RetryDecision,
     pub(super) verdict: ConnectionResult,
     pub(super) why: String,
-    /// `None` if the client itself disconnected, which is not a failure.
+    /// `None` if the client itself disconnected, or a drain closed the connection. Neither is a failure.
     pub(super) reason: Option<CallFailureReason>,
 }
 
@@ -47,6 +47,10 @@ impl RelayFailure {
     /// The failure of a connection that this proxy terminated.
     pub(super) fn revoked(revocation: RevocationReason) -> Self {
         let (why, reason) = (revocation.message(), revocation.failure_reason());
+        if revocation == RevocationReason::ClusterDrained {
+            let (decision, verdict) = (RetryDecision::Fail, ConnectionResult::Closed);
+            return RelayFailure { decision, verdict, why: why.into(), reason: None };
+        }
         // Only the called proxy reports authorization failures, so record a revoked authorization as a broken connection.
         let reason = if reason == CallFailureReason::NotAllowed { CallFailureReason::Broken } else { reason };
         RelayFailure {

@@ -3,7 +3,7 @@
 mod state;
 
 use super::ConnectionPool;
-use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
+use crate::stream::{StreamUse, UpstreamStream, close_gracefully, is_quiet};
 pub(crate) use state::ReuseScope;
 use state::{ClientProfile, ConnectionUse, IdleConnection, PoolState, UnansweredId};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -132,6 +132,7 @@ impl PoolClient {
                 (idle, state.on_checkout(now))
             };
             if is_quiet(&mut *idle.stream) && idle.stream.is_reusable() {
+                idle.stream.set_use(StreamUse::Requests);
                 let mut lease = PoolLease::new(pool, now, Some(idle.last_use));
                 lease.is_in_burst = is_in_burst;
                 return (lease, Some(idle.stream));

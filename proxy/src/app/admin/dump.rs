@@ -129,6 +129,24 @@ struct OutboundPortDump {
     /// The upstream candidates, ordered by failover tier. All connections go to the first tier with a candidate that is not
     /// ejected.
     candidates: Vec<CandidateDump>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drain: Option<PortDrainDump>,
+}
+
+#[derive(Debug, Serialize)]
+struct PortDrainDump {
+    /// The clusters that lose calls. The candidates have the priorities of a call that moves.
+    clusters: Vec<DrainedClusterDump>,
+    /// The clusters that must not get those calls.
+    excluded: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct DrainedClusterDump {
+    cluster: String,
+    keep_percent: u8,
+    since: String,
+    close_after_ms: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -272,7 +290,19 @@ fn outbound(outbound: &OutboundConfig) -> OutboundDump {
 }
 
 fn outbound_port(number: u16, port: &OutboundPort) -> OutboundPortDump {
-    OutboundPortDump { port: number, candidates: port.choices.iter().map(|c| candidate(c)).collect() }
+    let drain = port.drain.as_ref().map(|drain| {
+        let clusters = drain.plan.clusters.iter().map(|(cluster, drained)| DrainedClusterDump {
+            cluster: cluster.to_string(),
+            keep_percent: drained.keep_percent,
+            since: sealane_trust::clock::rfc3339(drained.since),
+            close_after_ms: drained.close_after_ms,
+        });
+        PortDrainDump {
+            clusters: clusters.collect(),
+            excluded: drain.plan.excluded.iter().map(ToString::to_string).collect(),
+        }
+    });
+    OutboundPortDump { port: number, candidates: port.choices.iter().map(|c| candidate(c)).collect(), drain }
 }
 
 fn egress_policy(policy: &EgressPolicy) -> EgressPolicyDump {
@@ -304,7 +334,8 @@ fn local(address: IpAddr, destination: &LocalDestination) -> LocalDump {
             ("pod", Some(pod.name.clone()), ports.collect())
         }
         LocalDestination::PortMappings(ports) => {
-            let ports = ports.keys().map(|&port| OutboundPortDump { port, candidates: Vec::new() });
+            let ports =
+                ports.keys().map(|&port| OutboundPortDump { port, candidates: Vec::new(), drain: None });
             ("port-mappings", None, ports.collect())
         }
         LocalDestination::Unmeshed { .. } | LocalDestination::DeletedService { .. } => {

@@ -5,7 +5,9 @@
 
 use super::cluster_groups::ClusterGroups;
 use super::{OutboundPort, UpstreamChoice};
-use sealane_route::drain::{DrainedCluster, PortDrain};
+use sealane_core::model::service::FailoverPriority;
+use sealane_core::name::ClusterName;
+use sealane_route::drain::PortDrain;
 use std::sync::Arc;
 
 /// The drains of one port.
@@ -50,11 +52,19 @@ impl OutboundPort {
         self.drain = Some(Box::new(views));
     }
 
-    /// The drain of the cluster that has this pod, if it moves calls of this port.
-    pub(crate) fn drain_of_pod(&self, pod: u64) -> Option<&DrainedCluster> {
-        let plan = &self.drain.as_ref()?.plan;
+    /// The cluster that has this pod.
+    pub(crate) fn cluster_of_pod(&self, pod: u64) -> Option<&ClusterName> {
         let target = self.balancer().targets.iter().find(|target| target.pod == pod)?;
-        plan.clusters.get(&self.choices[target.choice].cluster)
+        Some(&self.choices[target.choice].cluster)
+    }
+
+    /// Reorders an explicit failover order of clusters for the call with this percentile, so that drained ones come late.
+    pub(crate) fn order_by_drains(&self, clusters: &[ClusterName], percentile: u8) -> Vec<ClusterName> {
+        let mut ordered = clusters.to_vec();
+        if let Some(drain) = &self.drain {
+            ordered.sort_by_key(|cluster| drain.plan.priority(cluster, FailoverPriority::First, percentile));
+        }
+        ordered
     }
 }
 

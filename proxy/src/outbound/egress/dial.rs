@@ -6,6 +6,7 @@ use crate::config::snapshot::OutboundPort;
 use crate::context::ProxyContext;
 use crate::timeouts::ADDRESS_HEDGE_DELAY;
 use crate::tls::client::connect;
+use sealane_route::drain::percentile;
 use sealane_route::egress::Via;
 use sealane_runtime::egress::first_success;
 use std::io;
@@ -35,7 +36,7 @@ pub(crate) async fn connect_any(context: &ProxyContext, addresses: &[SocketAddr]
         .map_err(|errors| errors.into_iter().next().unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
 }
 
-/// The candidates of an exit, only in the clusters that `via` names. Routes and TrafficPolicies of its import do not apply.
+/// The candidates of an exit, only in the clusters that `via` names. Routes and TrafficPolicies of its import do not apply, but drains do.
 pub(crate) fn exit_port(
     context: &ProxyContext,
     via: &Via,
@@ -43,7 +44,9 @@ pub(crate) fn exit_port(
 ) -> Result<Arc<OutboundPort>, EgressError> {
     let snapshot = context.current.load();
     let imported = snapshot.outbound.get(&via.service).and_then(|import| import.ports.get(&port));
-    let view = imported.map(|port| port.of_ordered_clusters(&via.clusters));
+    let view = imported.map(|port| {
+        port.of_ordered_clusters(&port.order_by_drains(&via.clusters, percentile(rand::random())))
+    });
     view.filter(|view| !view.choices.is_empty())
         .ok_or_else(|| EgressError::NoExit { service: via.service.clone(), port })
 }

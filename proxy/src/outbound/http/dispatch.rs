@@ -9,6 +9,7 @@ use crate::outbound::inspection::Inspection;
 use crate::telemetry::sinks::RequestDetail;
 use futures::future::BoxFuture;
 use http::HeaderName;
+use sealane_balance::outcome::{AttemptEnd, Outcome};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_http::{AttemptTracker, Dispatch, EndedAttempt, PeerBucket, RequestEvent};
 use sealane_route::matches::RouteRequest;
@@ -99,9 +100,15 @@ impl<'a> OutboundDispatch<'a> {
     }
 
     /// Gives the selector the outcome of an attempt. It gets exactly one for each pick, before the next pick.
-    fn end_attempt(&mut self, attempt: &EndedAttempt) {
-        if attempt.is_picked {
-            self.selector.end_attempt(attempt.record.outcome());
+    fn end_attempt(&mut self, attempt: &mut EndedAttempt) {
+        if !attempt.is_picked {
+            return;
+        }
+        match attempt.record.outcome() {
+            Outcome::BrokenResponse if self.selector.discard_attempt_if_drained() => {
+                attempt.record.end = Some(AttemptEnd::Interrupted(Outcome::Cancelled));
+            }
+            outcome => self.selector.end_attempt(outcome),
         }
     }
 }
@@ -115,8 +122,8 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
 
     #[inline]
     fn record(&mut self, event: RequestEvent<'_>) {
-        if let Some(attempt) = self.attempts.observe(event) {
-            self.end_attempt(&attempt);
+        if let Some(mut attempt) = self.attempts.observe(event) {
+            self.end_attempt(&mut attempt);
             if self.client.test.is_none() {
                 self.recorder.end_attempt(self.client, &self.selector, &attempt.record);
             }
@@ -165,8 +172,8 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
 
 impl Drop for OutboundDispatch<'_> {
     fn drop(&mut self) {
-        let last = self.attempts.end();
-        self.end_attempt(&last);
+        let mut last = self.attempts.end();
+        self.end_attempt(&mut last);
         match &self.client.test {
             Some(test) => test.end(self.recorder.rule.take(), self.selector.backend.take(), last.record),
             None => self.recorder.end(self.client, &self.selector, &last.record),

@@ -218,8 +218,11 @@ impl<'a> ServiceSelector<'a> {
         if !self.fails_over && port.fails_over_on_errors() {
             return true;
         }
-        let Some(drain) = self.affinity.session_pod().and_then(|pod| port.drain_of_pod(pod)) else {
-            return false;
+        let cluster = self.affinity.session_pod().and_then(|pod| port.cluster_of_pod(pod));
+        let Some((cluster, views)) = cluster.zip(port.drain.as_ref()) else { return false };
+        // A cluster that must get no moved calls is a last resort during the drain, but it keeps its own sessions.
+        let Some(drain) = views.plan.clusters.get(cluster) else {
+            return views.plan.excluded.contains(cluster);
         };
         let draw = |purpose| client_draw(self.affinity.hash, purpose);
         let is_closed = drain.moves(percentile(draw(DrawPurpose::DrainShare)))
@@ -230,6 +233,17 @@ impl<'a> ServiceSelector<'a> {
             self.affinity.leave_pod();
         }
         !is_closed
+    }
+
+    /// Forgets a broken attempt if a drain has closed its connection, which says nothing about its pod. Returns whether it did.
+    #[cold]
+    pub(super) fn discard_attempt_if_drained(&mut self) -> bool {
+        let reached = self.port.as_ref().zip(self.last_targets());
+        let is_drained = reached.is_some_and(|(port, [_, reached])| {
+            self.client.context.connections.has_just_closed_streams_to(&port.choices[reached.choice].cluster)
+        });
+        self.attempt.take_if(|_| is_drained);
+        is_drained
     }
 
     /// Counts the outcome of the current attempt for or against its pod.

@@ -6,7 +6,7 @@ use super::upstream::{self, ConnectRequest};
 use crate::io::tcp_stream::poll_read_filled;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::backend::{BackendProtocol, BackendTlsClient};
-use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
+use sealane_http::{ProxyError, ProxyErrorKind, StreamUse, UpstreamStream};
 use std::fmt::Display;
 use std::io;
 use std::pin::Pin;
@@ -62,6 +62,12 @@ impl UpstreamStream for TlsUpstream {
 
     fn refusal(&self) -> Option<ProxyError> {
         self.0.as_ref().err().cloned()
+    }
+
+    fn set_use(&mut self, stream_use: StreamUse) {
+        if let Ok(stream) = &mut self.0 {
+            stream.get_mut().0.set_use(stream_use);
+        }
     }
 
     fn is_reusable(&mut self) -> bool {

@@ -7,7 +7,7 @@ use super::{DelegatedClient, HttpClient};
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UndialableReason, UpstreamChoice};
-use crate::connections::{ConnectionGuard, RevocationReason};
+use crate::connections::{ConnectionGuard, ConnectionUsage, RevocationReason, RoutedTo};
 use crate::context::ProxyContext;
 use crate::io::dead_peer::DeadPeerDetector;
 use crate::io::poll_on_wake::{WakeTracker, until};
@@ -30,7 +30,7 @@ use crate::tls;
 use futures::future::BoxFuture;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::ServiceKey;
-use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
+use sealane_http::{ProxyError, ProxyErrorKind, StreamUse, UpstreamStream};
 use sealane_trust::tls::TlsIdentity;
 use std::any::Any;
 use std::io;
@@ -167,6 +167,10 @@ async fn connect_with(
         None => None,
     };
     let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
+    connection.set_usage(ConnectionUsage::Pooled);
+    // Clients share the connection, so no client's affinity decides whether a drain closes it.
+    let routed = RoutedTo { backend: None, port: Arc::downgrade(&port.health), affinity_hash: None };
+    connection.update(|info| info.routed = exit.is_none().then(|| Box::new(routed)));
     on_begin(&connection);
     let target = target.map(|target| &port.balancer().targets[target]);
     let client = request.affinity_hash.map(CallAffinity::by_hash);
@@ -258,6 +262,7 @@ pub(crate) async fn connect_to_exit(
 
 /// Relays a connection as opaque TCP after an upgrade.
 pub(crate) async fn relay_upgraded(client: &mut impl ClientTransport, mut upstream: Box<dyn UpstreamStream>) {
+    upstream.set_use(StreamUse::Upgraded);
     if !(&*upstream as &dyn Any).is::<HttpUpstream>() {
         // A TLS stream wraps the connection, which still keeps its own record.
         if copy_bidirectional(client, &mut upstream).await.is_ok() {
@@ -415,10 +420,20 @@ impl UpstreamStream for HttpUpstream {
         self.upstream.descriptor().is_some()
     }
 
+    fn set_use(&mut self, stream_use: StreamUse) {
+        let Some(connection) = &self.record.connection else { return };
+        connection.set_usage(match stream_use {
+            StreamUse::Requests => ConnectionUsage::Pooled,
+            StreamUse::LongLived => ConnectionUsage::LongLived,
+            StreamUse::Upgraded => ConnectionUsage::Opaque,
+        });
+    }
+
     fn is_reusable(&mut self) -> bool {
         let (Ok(dial), true) = (&self.record.choice.dial, self.is_picked) else { return false };
         if self.record.failure.is_some()
             || self.record.test.is_some()
+            || self.record.connection.as_ref().is_some_and(|connection| connection.is_retired())
             || self.record.context.connections.drain.draining()
         {
             return false;

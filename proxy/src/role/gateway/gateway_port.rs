@@ -7,6 +7,7 @@ use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::{ConfigSnapshot, GatewayPortTarget, ImportPort, OutboundConfig, OutboundPort};
 use crate::config::workload_index::{AddressOwner, UnknownSource};
+use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
 use crate::io::linger::reset_on_drop;
@@ -219,12 +220,12 @@ async fn forward(
     let begin = || context.connections.begin(TrafficDirection::Outbound, Some(service), from);
     let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
     let absent = || ConnectionRouteError::absent(&destination);
-    let refuse = |client: &TcpStream, error: ConnectionRouteError| {
+    let refuse = |client: &TcpStream, connection: ConnectionGuard, error: ConnectionRouteError| {
         reset_on_drop(client);
-        begin().fail(ConnectionResult::Refused, error.to_string(), &[error.to_failure()]);
+        connection.fail(ConnectionResult::Refused, error.to_string(), &[error.to_failure()]);
     };
     let (Some(import_port), Some(workload)) = (outbound.ports.get(port), &origin.workload) else {
-        return refuse(&client, absent());
+        return refuse(&client, begin(), absent());
     };
     let identity = match delegated_certs.get(workload).await {
         Ok(identity) => identity,
@@ -254,6 +255,7 @@ async fn forward(
     if endpoint.is_none() {
         endpoint_watch::sync_for_opaque(context, &destination).await;
     }
+    let connection = begin();
     let route = match endpoint {
         // A port for a single endpoint has no routes, and never fails over to another endpoint.
         Some(endpoint) => {
@@ -266,12 +268,12 @@ async fn forward(
         None => server_name.map_err(ConnectionRouteError::from).and_then(|server_name| {
             let snapshot = context.current.load();
             let resolved = snapshot.resolve(&destination).ok_or_else(absent)?;
-            connection_route::route(&snapshot, resolved, source, Some(&caller), server_name.as_deref())
+            connection_route::route(&snapshot, resolved, &connection, Some(&caller), server_name.as_deref())
         }),
     };
     let route = match route {
         Ok(route) => route,
-        Err(why) => return refuse(&client, why),
+        Err(why) => return refuse(&client, connection, why),
     };
     let call = OutboundCall {
         backend_tls: None,
@@ -281,7 +283,7 @@ async fn forward(
         delegated: Some(caller),
         test: None,
     };
-    outbound::proxy_opaque(context, &mut client, &mut replay, &call, begin()).await;
+    outbound::proxy_opaque(context, &mut client, &mut replay, &call, connection).await;
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use crate::limits::Limits;
 use crate::pool::http1::PoolClient;
 use crate::pool::http2::lock;
 use crate::steps::report;
+use crate::stream::StreamUse;
 use crate::translated_body::{BodyReader, BodyWriter};
 use bytes::Bytes;
 use h2::Reason;
@@ -81,6 +82,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                     ConnectionEnd::Close => Ok(true),
                     ConnectionEnd::Reset => Ok(false),
                     ConnectionEnd::Upgrade(mut upstream) => {
+                        upstream.set_use(StreamUse::Upgraded);
                         lock(&stream).reader = BodyReader::new(BodyFraming::UntilClose);
                         Ok(Box::pin(copy_bidirectional(client, &mut upstream)).await.is_ok())
                     }

@@ -8,7 +8,7 @@ use crate::limits::Limits;
 use crate::read::discard_to_end;
 use crate::repair::app_stream::RepairingStream;
 use crate::settings::{self, MAX_UPSTREAM_STREAMS};
-use crate::stream::UpstreamStream;
+use crate::stream::{StreamUse, UpstreamStream};
 use crate::write_batch::BatchedStream;
 use bytes::Bytes;
 use h2::SendStream;
@@ -180,9 +180,11 @@ async fn wait_unused(handle: &Weak<Http2Connection>) {
     while idle < HTTP2_IDLE_TIMEOUT {
         sleep(CHECK_INTERVAL).await;
         let Some(handle) = handle.upgrade().filter(|handle| handle.is_reusable()) else { return };
-        let is_used =
-            handle.was_used.swap(false, Ordering::Relaxed) || handle.streams.load(Ordering::Relaxed) > 0;
-        idle = if is_used { Duration::ZERO } else { idle + CHECK_INTERVAL };
+        let has_new_streams = handle.was_used.swap(false, Ordering::Relaxed);
+        let has_streams = handle.streams.load(Ordering::Relaxed) > 0;
+        let is_long_lived = has_streams && !has_new_streams;
+        handle.stream.lock().set_use(if is_long_lived { StreamUse::LongLived } else { StreamUse::Requests });
+        idle = if has_new_streams || has_streams { Duration::ZERO } else { idle + CHECK_INTERVAL };
     }
 }
 

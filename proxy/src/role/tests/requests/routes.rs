@@ -4,6 +4,7 @@ mod closed_clients;
 mod connection_state;
 mod connections;
 mod cors;
+mod drains;
 mod endpoint_discovery;
 mod ingress;
 mod local_responses;

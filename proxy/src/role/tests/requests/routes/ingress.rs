@@ -120,6 +120,19 @@ async fn ingress_to(apps: &[SocketAddr], rules: &str) -> TestMesh {
 }
 
 #[tokio::test]
+async fn a_backend_follows_the_drain_of_its_cluster() {
+    let (mut mesh, candidates, _pod) =
+        super::policies::two_clusters(named_app("east").await, named_app("west").await).await;
+    mesh.set_gateway(gateway_with(http_route(TO_CART), Vec::new()));
+    mesh.enter_as(CLIENT, None).await;
+    for (drain, cluster) in [(Some(super::drains::drain_of("east", 0, None)), "west"), (None, "east")] {
+        mesh.set_drain(&candidates, &[], drain);
+        let counts = mesh.connect().await.count(&get("shop.test", "/"), 20).await;
+        assert_eq!(counts, [(cluster.to_owned(), 20)].into());
+    }
+}
+
+#[tokio::test]
 async fn the_backend_gets_the_host_and_the_path_that_were_matched() {
     let mut app = RawApp::start().await;
     let mesh = ingress_to(&[app.address], "{matches: [{path: {value: /public}}], backendRefs: [CART]}").await;
