@@ -549,6 +549,83 @@ groups:
           description: >-
             Their AccessPolicies refuse callers that another exporter admits. `sealane status` names them, and the next step.
           runbook_url: docs/troubleshoot/problems.md#failover-refused
+      - alert: SealaneAccessDiffers
+        expr: >-
+          max(sealane_federation_problems{code="access-differs",severity="warning"}) > 0
+        for: 15m
+        labels: {severity: warning, code: access-differs}
+        annotations:
+          summary: >-
+            The exporters of {{ $value }} services enforce different access rules
+          description: >-
+            A caller that one exporter refuses may be served by another. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#access-differs
+      - alert: SealanePolicyMissing
+        expr: >-
+          max(sealane_federation_problems{code="policy-missing",severity="warning"}) > 0
+        for: 15m
+        labels: {severity: warning, code: policy-missing}
+        annotations:
+          summary: >-
+            Exporters of {{ $value }} services lack a required AccessPolicy
+          description: >-
+            They get no calls, also in a failover. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#policy-missing
+      - alert: SealaneNoExporterHasPolicy
+        expr: >-
+          max(sealane_federation_problems{code="policy-missing",severity="error"}) > 0
+        for: 2m
+        labels: {severity: critical, code: policy-missing}
+        annotations:
+          summary: >-
+            {{ $value }} services have no exporter with their required AccessPolicy
+          description: >-
+            Every call to these services fails. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#policy-missing
+      - alert: SealaneCopiesDiffer
+        expr: >-
+          max(sealane_federation_problems{code="copies-differ"}) > 0
+        for: 5m
+        labels: {severity: warning, code: copies-differ}
+        annotations:
+          summary: >-
+            The exporters of {{ $value }} services have different federation-wide routes or policies
+          description: >-
+            A change has not reached every cluster, or waits for a silent owner. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#copies-differ
+      - alert: SealaneRoutesSuspended
+        expr: >-
+          max(sealane_federation_problems{code="routes-suspended"}) > 0
+        for: 2m
+        labels: {severity: warning, code: routes-suspended}
+        annotations:
+          summary: >-
+            Agents before 0.5 suspend the routes of {{ $value }} lost clusters
+          description: >-
+            Their callers fail over without these routes. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#routes-suspended
+      - alert: SealaneDrainIncomplete
+        expr: >-
+          max(sealane_federation_problems{code="drain-incomplete"}) > 0
+        for: 5m
+        labels: {severity: warning, code: drain-incomplete}
+        annotations:
+          summary: >-
+            Some callers cannot follow the drain of a cluster
+          description: >-
+            Their agents or proxies are too old, or silent. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#drain-incomplete
+      - alert: SealaneGrantUnenforced
+        expr: >-
+          max(sealane_federation_problems{code="grant-unenforced"}) > 0
+        for: 1h
+        labels: {severity: warning, code: grant-unenforced}
+        annotations:
+          summary: >-
+            The identity grants of {{ $value }} clusters are not enforced everywhere
+          description: >-
+            Agents or proxies of their partners are too old. `sealane status` names them, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#grant-unenforced
       - alert: SealaneAccessCheckUnavailable
         expr: >-
           max(sealane_federation_problems{code="access-check-unavailable"}) > 0

@@ -2,6 +2,7 @@
 //!
 //! Invariant: one cause yields one problem. When a cluster is cut off, its services are not reported one by one.
 
+mod access_differences;
 mod agent_disks;
 mod applications;
 mod calls;
@@ -9,22 +10,28 @@ mod certificates;
 mod clusters;
 mod config;
 mod context;
+mod copies;
 mod detect;
 mod egress;
 mod exports;
 mod foreign;
 mod formatting;
 mod gateways;
+mod grace;
 mod imports;
+mod limit;
 mod manifests;
 mod networks;
+mod outdated;
 mod overload;
 mod refused_clients;
 mod refused_failovers;
 mod requests;
+mod required_policy;
 mod root_causes;
 mod servers;
 mod sidecars;
+mod suspended_routes;
 #[cfg(test)]
 mod tests;
 mod undeclared_http;
@@ -234,6 +241,10 @@ codes! {
     AgentDuplicate = "agent-duplicate",
     /// An agent cannot apply its view, or has an outdated one.
     ViewOutdated = "view-outdated",
+    /// Agents or proxies cannot follow the drain of a cluster.
+    DrainIncomplete = "drain-incomplete",
+    /// Agents or proxies cannot enforce the identity grant of a cluster.
+    GrantUnenforced = "grant-unenforced",
     /// Clusters in the same network have overlapping pod addresses.
     PodAddressesOverlap = "pod-addresses-overlap",
     /// One or more other clusters cannot reach a cluster's gateways.
@@ -298,6 +309,14 @@ codes! {
     AccessCheckUnavailable = "access-check-unavailable",
     /// An exporter would refuse callers that another exporter of the service admits.
     FailoverRefused = "failover-refused",
+    /// An exporter's access rules admit what those of another exporter refuse.
+    AccessDiffers = "access-differs",
+    /// An exporter gets no calls, because it lacks the AccessPolicy that the service requires.
+    PolicyMissing = "policy-missing",
+    /// An exporter's copy of a federation-wide route or TrafficPolicy is not the owner's.
+    CopiesDiffer = "copies-differ",
+    /// Agents before 0.5 suspend federation-wide objects, because the cluster that sends them is lost.
+    RoutesSuspended = "routes-suspended",
     /// A route, a policy or one of their settings has no effect, or refers to nothing.
     ConfigIneffective = "config-ineffective",
     /// No proxy of a Gateway is connected to its agent.

@@ -84,7 +84,8 @@ fn has_other_endpoints(
     let is_alike = |address: IpAddr| failing.iter().any(|other| other.is_ipv4() == address.is_ipv4());
     let mut ready: BTreeSet<(ClusterId, IpAddr)> = BTreeSet::new();
     for (id, shard) in state.shards_of(service) {
-        if !context.is_usable(id) || shard.export.spec.is_err() {
+        if !context.is_usable(id) || shard.export.spec.is_err() || context.lacks_required_policy(service, id)
+        {
             continue;
         }
         for endpoint in shard.endpoints.ready() {

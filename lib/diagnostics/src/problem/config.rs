@@ -3,7 +3,9 @@
 //! Invariant: a finding that several clusters report is one problem, whether they received the object or each have a copy.
 
 use super::context::DiagnosisContext;
+use super::copies;
 use super::formatting::{list, pluralize, quote_untrusted};
+use super::grace::GracePeriods;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::name::{ClusterName, ServiceKey, TopologyName};
@@ -60,11 +62,14 @@ struct MergedFinding<'a> {
     services: BTreeSet<&'a ServiceKey>,
 }
 
-pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
+pub(super) fn find(context: &DiagnosisContext<'_>, grace: &mut GracePeriods) -> Vec<Problem> {
     let (mut merged, mut omitted) = (BTreeMap::new(), BTreeMap::new());
     for (cluster, summary, _) in context.summaries() {
         omitted.insert(&cluster.name, u64::from(summary.more_config_findings));
         for finding in &summary.config_findings {
+            if copies::is_about_copy(context, grace, cluster, finding) {
+                continue;
+            }
             let detail = if finding.name.is_empty() { &finding.cause } else { &finding.name };
             let key = (finding.kind, &finding.object, &finding.field, detail, &finding.effect);
             let entry = merged.entry(key).or_insert_with(|| MergedFinding {

@@ -33,6 +33,8 @@ pub(super) struct DiagnosisContext<'a> {
     /// The clusters with silent agents that other clusters probe and none can reach.
     pub(super) cut_off: BTreeSet<ClusterId>,
     pub(super) overload: ServerOverload,
+    /// The services whose exports are not all valid, ready and equal, or that have a record of their ownership.
+    pub(super) irregular_services: BTreeSet<&'a ServiceKey>,
 }
 
 impl<'a> DiagnosisContext<'a> {
@@ -50,7 +52,10 @@ impl<'a> DiagnosisContext<'a> {
         let is_cut =
             |id: &&ClusterId| any_lane_is(id, LaneVerdict::Down) && !any_lane_is(id, LaneVerdict::Up);
         let cut_off = silent.iter().filter(is_cut).copied().collect();
+        let mut irregular_services = facts.state.service_index.irregular();
+        irregular_services.extend(facts.state.ownership.keys());
         DiagnosisContext {
+            irregular_services,
             facts,
             traffic_history,
             computation: ViewComputation::new(facts.state),
@@ -119,6 +124,31 @@ impl<'a> DiagnosisContext<'a> {
         summaries.filter(|(_, _, age)| *age <= MAX_SUMMARY_AGE_MS)
     }
 
+    /// The recent summary of a connected cluster.
+    pub(super) fn summary_of(&self, cluster: &Cluster) -> Option<&'a ClusterHealthSummary> {
+        let (summary, age) = self.facts.clusters.get(&cluster.id)?.summary.as_ref()?;
+        (*age <= MAX_SUMMARY_AGE_MS && self.is_connected(cluster)).then_some(&**summary)
+    }
+
+    /// Whether a cluster's agent is known to be older than 0.5.
+    pub(super) fn has_released_agent(&self, cluster: &Cluster) -> bool {
+        self.summary_of(cluster).is_some_and(|summary| summary.capabilities.is_none())
+    }
+
+    /// Whether views omit a cluster's export, because it lacks a required AccessPolicy.
+    pub(super) fn lacks_required_policy(&self, service: &ServiceKey, cluster: ClusterId) -> bool {
+        let state = self.facts.state;
+        state.exporter(service, cluster).is_some_and(|exporter| {
+            exporter.spec.protection.missing_policy(state.service_config(service).required_policy()).is_some()
+        })
+    }
+
+    /// Whether a cluster's export has an endpoint that views may use.
+    pub(super) fn can_serve(&self, service: &ServiceKey, cluster: ClusterId) -> bool {
+        self.facts.state.shard(service, cluster).is_some_and(|shard| is_served(shard))
+            && !self.lacks_required_policy(service, cluster)
+    }
+
     /// The proxies of a cluster that are connected to its agent.
     pub(super) fn running_proxies(&self, cluster: &ClusterName) -> Vec<&'a ProxySummary> {
         let own = self.summaries().filter(|(reporter, ..)| reporter.name == *cluster);
@@ -145,10 +175,13 @@ impl<'a> DiagnosisContext<'a> {
     }
 
     fn is_sole_exporter(&self, cluster: ClusterId, service: &ServiceKey) -> bool {
-        let state = self.facts.state;
-        let mut shards = state.shards_of(service);
-        state.shard(service, cluster).is_some_and(|shard| is_served(shard))
-            && !shards.any(|(id, shard)| id != cluster && is_served(shard) && self.is_usable(id))
+        self.can_serve(service, cluster) && !self.is_served_elsewhere(service, cluster)
+    }
+
+    /// Whether calls to a service can go to another cluster than this one.
+    pub(super) fn is_served_elsewhere(&self, service: &ServiceKey, cluster: ClusterId) -> bool {
+        let mut shards = self.facts.state.shards_of(service);
+        shards.any(|(id, _)| id != cluster && self.is_usable(id) && self.can_serve(service, id))
     }
 
     /// The time `ms` milliseconds ago.

@@ -3,23 +3,25 @@
 //! Invariant: root causes are checked first and mark the failed calls that they explain, so that later checks skip them.
 //! Expensive checks run only where an agent, a lane or an expired lease points to a problem.
 
+use super::access_differences::AccessComparison;
 use super::calls::FailureIndex;
 use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
 use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
-    agent_disks, applications, certificates, clusters, config, egress, exports, foreign, gateways, imports,
-    manifests, networks, refused_clients, refused_failovers, root_causes, servers, sidecars, undeclared_http,
-    unexplained_calls,
+    agent_disks, applications, certificates, clusters, config, copies, egress, exports, foreign, gateways,
+    imports, manifests, networks, outdated, refused_clients, refused_failovers, required_policy, root_causes,
+    servers, sidecars, suspended_routes, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
 
 /// Returns all problems, worst first, then oldest first. One cause yields one problem.
 ///
-/// It first records the current requests and ejections in `history`.
+/// It records the current requests and ejections in `history`, and the conditions that are in a grace period.
 pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Problem> {
+    let mut grace = std::mem::take(&mut history.grace_periods).advance(facts.now);
     let mut context = DiagnosisContext::new(facts, history);
     let mut calls = FailureIndex::of(&context);
     let requests = RequestDiagnosis::of(&mut context, &mut calls);
@@ -33,10 +35,11 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     problems.extend(unreached);
     problems.extend(sidecars::find_faults(&context, &pods));
     problems.extend(certificates::find(&context, &mut calls, &pods));
+    problems.extend(required_policy::find(&context, &mut calls, &mut grace));
     problems.extend(applications::find(&context, &mut calls));
     let mut survey = ExportSurvey::of(&context);
     problems.extend(manifests::find(&context, &mut calls, &mut survey));
-    problems.extend(config::find(&context));
+    problems.extend(config::find(&context, &mut grace));
     problems.extend(exports::find(&context, &mut calls, survey));
     problems.extend(imports::find(&context, &mut calls));
     problems.extend(unexplained_calls::find(&context, &calls));
@@ -47,7 +50,14 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     problems.extend(agent_disks::find(&context));
     problems.extend(undeclared_http::find(&context));
     problems.extend(refused_clients::find(&context, &problems));
+    problems.extend(copies::find(&context, &mut grace));
+    problems.extend(suspended_routes::find(&context));
+    problems.extend(outdated::find(&context));
+    let access = AccessComparison::of(&context);
+    refused_failovers::note_bypasses(&context, &access, &mut problems);
     problems.extend(refused_failovers::find(&context, &problems));
+    problems.extend(access.problems(&context, &mut grace));
+    context.traffic_history.grace_periods = grace;
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));
     problems

@@ -83,7 +83,7 @@ impl DeniedConnections<'_> {
             affects,
             message: format!("{} {verb} the connections of {workloads} to {hosts}", quote_untrusted(policy)),
             next_step: format!(
-                "add the hosts or addresses that the workloads need to the policy; `sealane stat --by host --cluster {cluster}` lists all"
+                "if the workloads should reach these hosts, add them to the policy. Otherwise find out why they call them; `sealane stat --by host --cluster {cluster}` lists all"
             ),
         }
     }

@@ -36,7 +36,7 @@ impl<'a> ExportSurvey<'a> {
             differing: Vec::new(),
         };
         let state = context.facts.state;
-        for service in state.service_index.irregular() {
+        for &service in &context.irregular_services {
             let exports: Vec<ExportRef<'a>> =
                 state.shards_of(service).map(|(id, shard)| (service, id, &**shard)).collect();
             survey.add(context, &exports);
@@ -54,7 +54,7 @@ impl<'a> ExportSurvey<'a> {
                     self.invalid.insert((service, id), *reason);
                 }
                 Ok(spec) => {
-                    differ |= first.is_some_and(|(_, first)| first != spec);
+                    differ |= first.is_some_and(|(_, first)| !has_equal_properties(first, spec));
                     first = first.or(Some((service, spec)));
                     exporters.extend(context.cluster(id));
                 }
@@ -81,6 +81,32 @@ impl<'a> ExportSurvey<'a> {
     }
 }
 
+/// Whether two exports give their import the same properties. Routes and policies may differ without a conflict.
+fn has_equal_properties(one: &ExportSpec, other: &ExportSpec) -> bool {
+    let ExportSpec {
+        service_type,
+        ports,
+        session_affinity,
+        session_affinity_timeout_s,
+        internal_traffic_policy,
+        traffic_distribution,
+        ip_families,
+        labels,
+        annotations,
+        routing: _,
+        protection: _,
+    } = one;
+    *service_type == other.service_type
+        && *ports == other.ports
+        && *session_affinity == other.session_affinity
+        && *session_affinity_timeout_s == other.session_affinity_timeout_s
+        && *internal_traffic_policy == other.internal_traffic_policy
+        && *traffic_distribution == other.traffic_distribution
+        && *ip_families == other.ip_families
+        && *labels == other.labels
+        && *annotations == other.annotations
+}
+
 pub(super) fn find<'a>(
     context: &DiagnosisContext<'a>,
     calls: &mut FailureIndex<'a>,
@@ -91,6 +117,10 @@ pub(super) fn find<'a>(
         if survey.invalid.is_empty() { BTreeMap::new() } else { requested_unexported(context, calls) };
     for ((service, id), reason) in survey.invalid {
         if let Some(cluster) = context.cluster(id).filter(|cluster| context.is_connected(cluster)) {
+            if cluster.drain.is_some() && context.is_served_elsewhere(service, id) {
+                problems.push(invalid_while_drained(service, cluster));
+                continue;
+            }
             let mut problem = refused(calls, service, cluster, reason, &requested);
             if has_report(context, &cluster.name, ForeignKind::Service, service) {
                 problem.next_step = format!(
@@ -175,6 +205,23 @@ fn refused(
     }
 }
 
+/// A drained cluster's Services come and go while its applications are replaced, and calls do not depend on them.
+fn invalid_while_drained(service: &ServiceKey, cluster: &Cluster) -> Problem {
+    let name = &cluster.name;
+    Problem {
+        code: Code::ExportRefused,
+        severity: ProblemSeverity::Notice,
+        subject: AffectedObject::Service(service.clone(), Some(name.clone())),
+        since: None,
+        affected_services: BTreeSet::new(),
+        affects: format!("no caller: {name} is drained, and other clusters serve {service}"),
+        message: format!("{name} exports {service}, but it has no Service of that name that can be exported"),
+        next_step: format!(
+            "create or correct the Service in {name} before you run `sealane cluster undrain {name}`"
+        ),
+    }
+}
+
 /// Whether an export that has no matching Service may be a misspelling of the name of `service`.
 fn may_be_typo_of((export, reason): (&ServiceKey, InvalidExportReason), service: &ServiceKey) -> bool {
     reason == InvalidExportReason::NoService
@@ -234,6 +281,10 @@ fn no_endpoints<'a>(
             "start the application, and set `ready: true` in the conditions of its EndpointSlice".to_owned(),
         ),
     };
+    let drained = match exporters.iter().all(|cluster| cluster.drain.is_some()) {
+        true => format!("the drain of {names} cannot move its calls, because no other cluster serves it"),
+        false => String::new(),
+    };
     let nobody = if impact.is_empty() { "no client has called it in the last minute" } else { "" };
     Problem {
         code: Code::NoEndpoints,
@@ -241,7 +292,7 @@ fn no_endpoints<'a>(
         subject: AffectedObject::Service(service.clone(), None),
         since: impact.since,
         affected_services: impact.services(),
-        affects: join_nonempty([impact.describe(), nobody.to_owned()]),
+        affects: join_nonempty([impact.describe(), nobody.to_owned(), drained]),
         message,
         next_step,
     }

@@ -68,7 +68,15 @@ pub(super) fn find<'a>(
     for (cluster, observation) in context.observations() {
         problems.extend(no_directory(cluster, observation));
         problems.extend(token_keys(cluster, observation));
-        let mistakes = config_errors(context, observation);
+        let mut mistakes = config_errors(context, observation);
+        // The export's condition `Ready` is false too, but `policy-missing` says more.
+        mistakes.retain(|error| {
+            !matches!(error.impact, ErrorImpact::ExportRefused)
+                || error
+                    .service
+                    .as_ref()
+                    .is_none_or(|service| !context.lacks_required_policy(service, cluster.id))
+        });
         let more = mistakes.len().saturating_sub(MAX_PROBLEMS_PER_CLUSTER);
         let first = mistakes.into_iter().take(MAX_PROBLEMS_PER_CLUSTER);
         problems.extend(first.map(|error| problem(calls, survey, cluster, error)));

@@ -3,7 +3,7 @@
 //! The problem is reported on the cluster that joined later, so each cluster has it at most once.
 
 use super::calls::{FailureImpact, FailureIndex};
-use super::context::{DiagnosisContext, is_served};
+use super::context::DiagnosisContext;
 use super::formatting::{join_nonempty, list};
 use super::{AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity};
 use sealane_core::diagnostics::summary::{CallFailureReason, ConnectionSide};
@@ -151,7 +151,6 @@ fn take_failures_between<'a>(
 fn imports(context: &DiagnosisContext<'_>, importer: &Cluster, exporter: &Cluster) -> bool {
     let state = context.facts.state;
     state.services_of(exporter.id).any(|service| {
-        state.shard(service, exporter.id).is_some_and(|shard| is_served(shard))
-            && context.computation.imports(importer.id, service)
+        context.can_serve(service, exporter.id) && context.computation.imports(importer.id, service)
     })
 }

@@ -1,16 +1,20 @@
 //! Tests of problem diagnosis. Every failure yields one problem that names the component and the cause.
 
+mod access_differences;
 mod agent_disks;
 mod arbitrary;
 mod causes;
 mod chains;
 mod clusters;
 mod config;
+mod copies;
 mod egress;
 mod networks;
+mod outdated;
 mod overload;
 mod refusals;
 mod requests;
+mod required_policy;
 mod root_causes;
 mod services;
 mod sidecars;
@@ -23,6 +27,7 @@ use sealane_core::diagnostics::error_prefix::*;
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ConnectionSide, ProxyRole, ProxySummary,
 };
+use sealane_core::model::service::Export;
 use sealane_core::state;
 use sealane_core::testing::{TestFederation, endpoint, gateway, http, key, name, put, put_endpoints};
 
@@ -82,6 +87,48 @@ impl DiagnosisFixture {
             traffic_history: TrafficHistory::default(),
             world,
         }
+    }
+
+    /// Like [`Self::shop`], with agents of this version. `west` owns shop/cart, and `north` exports it too.
+    fn two_exporters(of_west: Export, of_north: Export) -> Self {
+        let mut fixture = DiagnosisFixture::shop();
+        fixture.export("west", of_west);
+        fixture.export("north", of_north);
+        fixture
+            .world
+            .put("north", vec![CatalogChange::PutGateways { gateways: vec![gateway("north", 2, 1)] }]);
+        for cluster in ["east", "west", "north"] {
+            fixture.summary(cluster).capabilities = Some(Default::default());
+        }
+        fixture
+    }
+
+    /// Exports shop/cart with one endpoint.
+    fn export(&mut self, cluster: &str, export: Export) {
+        self.world.put(
+            cluster,
+            vec![put("shop/cart", export), put_endpoints("shop/cart", vec![endpoint(cluster, 1)])],
+        );
+    }
+
+    /// Runs a diagnosis that is remembered, and returns the problems of another one `ms` milliseconds later.
+    fn problems_after(&mut self, ms: u64) -> Vec<Problem> {
+        let mut history = std::mem::take(&mut self.traffic_history);
+        find(&self.input(), &mut history);
+        (self.traffic_history, self.now) = (history, self.now.plus(ms));
+        self.problems()
+    }
+
+    /// The only problem with this code.
+    fn only(&self, code: Code) -> Problem {
+        let mut found = self.problems();
+        found.retain(|problem| problem.code == code);
+        assert_eq!(found.len(), 1, "{code}: {:?}", self.problems());
+        found.remove(0)
+    }
+
+    fn has(&self, code: Code) -> bool {
+        self.problems().iter().any(|problem| problem.code == code)
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -208,6 +255,14 @@ fn problem(
         message,
         next_step,
     }
+}
+
+/// An export that may require the AccessPolicy `deny`, and whose pods may have it.
+fn protected(is_required: bool, is_enforced: bool) -> Export {
+    let mut spec = http().spec.unwrap();
+    spec.protection.required_policy = is_required.then(|| "deny".to_owned());
+    spec.protection.enforced_policies.extend(is_enforced.then(|| "deny".to_owned()));
+    sealane_core::testing::export(spec)
 }
 
 #[test]

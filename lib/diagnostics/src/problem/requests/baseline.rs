@@ -6,6 +6,7 @@
 use super::finding::{MIN_FAILED_REQUESTS, WARNING_PERCENT, percent};
 use super::index::{RequestIndex, sum};
 use super::response_class::ResponseClass;
+use crate::problem::grace::GracePeriods;
 use sealane_core::diagnostics::requests::{EjectedTarget, Ejection, RequestCounts};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -186,6 +187,7 @@ pub struct TrafficHistory {
     ejected_since: BTreeMap<EjectionKey, Millis>,
     /// When each cluster last reported that it has EgressPolicies, and its agent's version then.
     pub(in crate::problem) egress_policies: BTreeMap<ClusterId, (Millis, String)>,
+    pub(in crate::problem) grace_periods: GracePeriods,
 }
 
 impl TrafficHistory {

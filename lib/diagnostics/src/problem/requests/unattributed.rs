@@ -25,7 +25,11 @@ pub(super) fn add<'a>(
         && own.clone().any(|known| {
             matches!(
                 known.problem.code,
-                Code::NoEndpoints | Code::SidecarUnreachable | Code::ApplicationRefuses | Code::CallsFail
+                Code::NoEndpoints
+                    | Code::PolicyMissing
+                    | Code::SidecarUnreachable
+                    | Code::ApplicationRefuses
+                    | Code::CallsFail
             ) && known.problem.severity == ProblemSeverity::Error
         });
     // The two ends report at different times, so their counts match only roughly.
