@@ -44,8 +44,8 @@ const INVALID_POLICY_NAME: &str = "(invalid name)";
 const ANNOTATION_PREFIX: &str = "sealane.dev/";
 /// An unknown annotation with this prefix is taken as a misspelling of [`IMPORTERS_ANNOTATION`].
 const IMPORTERS_TYPO_PREFIX: &str = "sealane.dev/import";
-/// An unknown annotation with this prefix is taken as a misspelling of [`REQUIRE_POLICY_ANNOTATION`].
-const REQUIRE_POLICY_TYPO_PREFIX: &str = "sealane.dev/require";
+/// An unknown annotation whose name starts like this is taken as a misspelling of [`REQUIRE_POLICY_ANNOTATION`].
+const REQUIRE_POLICY_TYPO_PREFIX: &str = "require";
 
 /// The clusters that may import a service; `None` allows every cluster.
 pub type AllowedImporters = Option<BTreeSet<ClusterName>>;
@@ -138,7 +138,7 @@ impl ServiceExport {
                 note.push_str("; no cluster may import the service until sealane.dev/importers lists the allowed clusters");
             }
             if required_policy.is_none()
-                && (name.starts_with(REQUIRE_POLICY_TYPO_PREFIX)
+                && (name[ANNOTATION_PREFIX.len()..].starts_with(REQUIRE_POLICY_TYPO_PREFIX)
                     || is_likely_typo(name, REQUIRE_POLICY_ANNOTATION))
             {
                 required_policy = Some(policy_name(text, &mut notes));

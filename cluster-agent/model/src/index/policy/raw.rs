@@ -55,6 +55,7 @@ impl IndexedPolicy {
         let selector = parse_selector(spec.pod_selector.as_ref(), &written, &meta, &mut errors);
         errors.extend(invalid);
         let misplaced = misplaced_labels(&meta, written.get("mtls").is_some());
+        let has_federation_scope = has_federation_scope(&meta);
         let (mode, mtls) = (spec.mode.unwrap_or(PolicyMode::Enforce), spec.mtls);
         let mut rule_parser = RuleParser::new(&key.namespace, millis(meta.creation_timestamp));
         rule_parser.is_for_exit = matches!(target, PolicyTarget::Exit(_));
@@ -69,7 +70,7 @@ impl IndexedPolicy {
             access: rules.map(access).map(Arc::new),
             key_sources: rule_parser.key_sources,
             mtls,
-            has_federation_scope: has_federation_scope(&meta),
+            has_federation_scope,
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
             spec: spec_json,
