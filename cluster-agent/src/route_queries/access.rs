@@ -49,7 +49,12 @@ impl AccessChecker<'_> {
         service: &ServiceKey,
         port: u16,
     ) -> Result<(), TrafficQueryError> {
-        let kind = if query.target.local { TargetKind::Service } else { TargetKind::Import };
+        // Calls to another cluster's local name arrive here as calls to the import.
+        let is_own = |cluster: &String| cluster == self.model.cluster.as_str();
+        let has_own_callers =
+            query.callers.is_empty() || query.callers.iter().any(|caller| is_own(&caller.cluster));
+        let kind =
+            if query.target.local && has_own_callers { TargetKind::Service } else { TargetKind::Import };
         let called = Target { kind, service: service.clone() };
         let (groups, total_pods) = self.pod_groups(&called, port);
         let request = query.method.clone().zip(query.target.path.clone());

@@ -115,3 +115,70 @@ impl<'a> TrafficModel<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_agent_model::index::{
+        ClusterIndex, FieldErrors, IndexChange, IndexedObject, SERVICE_LABEL, SliceInfo, service,
+    };
+    use sealane_agent_model::proxy_config::SharedProxyConfig;
+    use sealane_agent_model::proxy_config::testing::{
+        ConfigTestState, gateway_candidate, held, import, name, peer,
+    };
+    use sealane_core::identity::SpiffeId;
+    use sealane_core::view::{CandidateRoute, ViewItem};
+    use sealane_route::drain::DrainedCluster;
+    use sealane_route::redact::ConfigSharing;
+    use serde_json::{from_value, json};
+
+    fn index(local_name: &str, is_ready: bool) -> ClusterIndex {
+        let (mut index, errors) = (ClusterIndex::default(), &mut FieldErrors::new());
+        let labels = json!({SERVICE_LABEL: "cart", "sealane.dev/local-name": local_name});
+        let metadata = json!({"namespace": "shop", "name": "cart", "labels": labels});
+        let ports = json!([{"name": "http", "port": 80}, {"name": "admin", "port": 81}]);
+        let object = json!({"metadata": metadata, "spec": {"clusterIP": "10.96.0.1", "ports": ports}});
+        let (key, service) = service::reduce(from_value(object).unwrap(), errors).unwrap();
+        index.apply(IndexChange::Put(IndexedObject::Service(key, service)));
+        let conditions = json!({"ready": is_ready, "serving": true, "terminating": !is_ready});
+        let endpoints = json!([{"addresses": ["10.1.0.1"], "conditions": conditions}]);
+        let object =
+            json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
+        let (key, slice) = SliceInfo::reduce(from_value(object).unwrap(), errors).unwrap().unwrap();
+        index.apply(IndexChange::Put(IndexedObject::Slice(key, slice)));
+        index
+    }
+
+    #[test]
+    fn the_shares_of_a_local_name_follow_the_local_pods_and_the_drain() {
+        let mut west = gateway_candidate("west", Tier::Remote);
+        let CandidateRoute::Gateway { identities, .. } = &mut west.path else { unreachable!() };
+        identities.insert(SpiffeId::parse("spiffe://west.fed/ns/shop/sa/cart").unwrap());
+        let view = held(1, vec![peer("west"), ViewItem::Import(import("shop/cart", vec![west]))]);
+        let config = ConfigTestState::new(view, Default::default()).build(&SharedProxyConfig::default());
+        for (local_name, is_ready, keep_percent, port, expected) in [
+            ("clusterset", true, 100, 80, "east 100"),
+            ("clusterset", false, 100, 80, "west 100"),
+            ("clusterset", true, 10, 80, "east 10, west 90"),
+            ("clusterset", true, 10, 81, "east 100"),
+            ("cluster", false, 10, 80, "east 100"),
+        ] {
+            let model = TrafficModel {
+                cluster: &name("east"),
+                config: &config,
+                index: &index(local_name, is_ready),
+                tables: &config.routes,
+                ejections: &[],
+                sharing: ConfigSharing::Details,
+                outages: &[],
+                drains: &[(name("east"), DrainedCluster { keep_percent, ..DrainedCluster::default() })]
+                    .into(),
+            };
+            let parent = Target { kind: TargetKind::Service, service: name("shop/cart") };
+            let shares = model.of_parent(&parent, port).clusters;
+            let shares = Vec::from_iter(shares.iter().map(|it| format!("{} {}", it.cluster, it.percent)));
+            assert_eq!(shares.join(", "), expected);
+            assert_eq!(model.local_name_note(&parent.service).is_some(), local_name == "clusterset");
+        }
+    }
+}

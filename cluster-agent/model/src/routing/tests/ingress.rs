@@ -1,5 +1,5 @@
 use super::*;
-use crate::index::IngressSync;
+use crate::index::{IngressSync, LocalNameScope};
 use crate::ingress::{IngressState, IngressStateBuilder, SentIngress};
 use crate::proxy_config::ProxyConfigRole;
 use crate::proxy_config::testing::pod;
@@ -198,4 +198,20 @@ fn a_traffic_policy_needs_no_cluster_ip_while_its_service_is_a_backend() {
     assert_eq!(reason(&cluster), "IngressOnly");
     cluster.apply(removal);
     assert_eq!(reason(&cluster), "UnsupportedValue");
+}
+
+#[test]
+fn a_backend_with_the_clusterset_name_arrives_with_its_import() {
+    let mut cluster = Cluster::new();
+    cluster.service("shop/cart", "10.96.0.1");
+    cluster.import("shop/cart", &["west"]);
+    let mut stream = Stream::open(&mut cluster);
+    gateway_route(&mut cluster, "cart.test", "Service shop/cart");
+    assert_eq!(stream.delta(&cluster), "cart.test, cart (0)");
+    for (scope, expected) in
+        [(LocalNameScope::ClusterSet, "cart (0), cart"), (LocalNameScope::Cluster, "cart (0), -import")]
+    {
+        super::proxies::set_local_name(&mut cluster, "shop/cart", scope);
+        assert_eq!(stream.delta(&cluster), expected);
+    }
 }

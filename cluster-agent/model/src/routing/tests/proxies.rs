@@ -1,17 +1,22 @@
 use super::*;
 use crate::gateway_ports::GatewayPortKey;
-use crate::index::{INBOUND_PORT, PodInfo};
+use crate::import_index::ImportIndex;
+use crate::index::{INBOUND_PORT, LocalNameScope, PodInfo, ServiceInfo};
 use crate::mesh::LocalCallsState;
 use crate::proxy_config::ProxyConfigRole;
 use crate::proxy_config::testing::pod;
 use crate::sent_routes::SentRoutes;
+use sealane_core::identity::SpiffeId;
 use sealane_core::labels::INJECTED_MESH;
+use sealane_core::model::drain::{Drain, DrainSpec};
+use sealane_core::view::CandidateRoute;
 use sealane_proto::agent::v1 as proto;
 use sealane_proto::agent::v1::{local_destination, proxy_item, proxy_item_key};
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::{
     FEATURE_GATEWAY_PORTS, FEATURE_REQUEST_POLICIES, FEATURE_ROUTES, FEATURE_TRAFFIC_POLICY_V2,
 };
+use sealane_route::local_name::LocalPods;
 
 const CART: &str = "ServiceImport shop/cart";
 
@@ -277,4 +282,73 @@ fn an_older_proxy_keeps_its_routes_and_the_policy_fields_that_it_supports() {
         assert_eq!(decode(tables), decode(sent_tables(&supported, &current)));
         assert_eq!(Vec::from_iter(sent_tables(&settings, &current).iter().map(has_v2_field)), [true; 2]);
     }
+}
+
+#[test]
+fn a_sidecar_holds_the_import_of_a_local_name_while_the_service_asks_for_it() {
+    let (mut cluster, mut state) = meshed(true);
+    cluster.import("shop/cart", &["west"]);
+    cluster.import("shop/till", &["west"]);
+    let terminating = json!({"ready": false, "serving": true, "terminating": true});
+    cluster.endpoints("shop/cart", json!([{"addresses": ["10.1.0.2"], "conditions": terminating}]));
+    let mut imports = ImportIndex::default();
+    for (scope, is_merged) in [(LocalNameScope::ClusterSet, true), (LocalNameScope::Cluster, false)] {
+        set_local_name(&mut cluster, "shop/cart", scope);
+        imports.update(&cluster.common);
+        let held = state.select_imports(&cluster.index, &imports, &BTreeSet::new()).outbound;
+        assert_eq!(
+            Vec::from_iter(held.keys().map(ToString::to_string)),
+            Vec::from_iter(is_merged.then_some("shop/cart"))
+        );
+        state.invalidate("10.96.0.1".parse().unwrap());
+        let own = crate::catalog::LocalCluster { on_kubernetes: true, ..own() };
+        let answer = state.next_delta(&cluster.index, &own).upserts.remove(0).kind;
+        let Some(local_destination::Kind::Service(service)) = answer else { panic!("{answer:?}") };
+        assert_eq!([service.uses_import, service.ports[0].endpoints[0].terminating], [is_merged; 2]);
+    }
+}
+
+pub(super) fn set_local_name(cluster: &mut Cluster, key: &str, scope: LocalNameScope) {
+    let key: ServiceKey = name(key);
+    let service = ServiceInfo { local_name: Some(scope), ..cluster.index.services[&key].clone() };
+    cluster.put(IndexedObject::Service(key, service));
+}
+
+#[test]
+fn the_drain_of_this_cluster_moves_the_local_name_of_an_unexported_service() {
+    let (mut cluster, cart) = (Cluster::new(), name::<ServiceKey>("shop/cart"));
+    let mut west = gateway_candidate("west", Tier::Remote);
+    let CandidateRoute::Gateway { identities, .. } = &mut west.path else { unreachable!() };
+    identities.insert(SpiffeId::parse("spiffe://west.fed/ns/shop/sa/cart").unwrap());
+    cluster.view(ViewItem::Import(import("shop/cart", vec![west])));
+    assert_eq!(cluster.common.outbound[&cart].local_name_drain, None);
+
+    let ViewItem::Peer(mut east) = peer("east") else { unreachable!() };
+    let spec = DrainSpec {
+        keep_percent: 0,
+        duration_ms: None,
+        close_after_ms: None,
+        gateways: false,
+        reason: String::new(),
+    };
+    Arc::make_mut(&mut east).drain = Some(Drain { spec, since: Millis(0), by: None }.into());
+    cluster.view(ViewItem::Peer(east));
+    let outbound = &cluster.common.outbound[&cart];
+    let drained = &outbound.local_name_drain.as_ref().unwrap().ports[&80].clusters;
+    assert_eq!(Vec::from_iter(drained.keys().map(ToString::to_string)), ["east"]);
+    assert_eq!(outbound.drain, None, "the import has no endpoint here");
+
+    cluster.view(peer("east"));
+    assert_eq!(cluster.common.outbound[&cart].local_name_drain, None);
+}
+
+#[test]
+fn an_invalid_export_excludes_the_local_pods_from_the_local_name() {
+    let (mut cluster, cart) = (Cluster::new(), name::<ServiceKey>("shop/cart"));
+    let place = |cluster: &Cluster| cluster.common.outbound[&cart].local_pods(&name("east"));
+    cluster.service_of_type("shop/cart", "ExternalName", "");
+    cluster.import("shop/cart", &["west"]);
+    assert_eq!(place(&cluster), Some(LocalPods::Preferred));
+    cluster.export("shop/cart");
+    assert_eq!(place(&cluster), Some(LocalPods::Excluded));
 }

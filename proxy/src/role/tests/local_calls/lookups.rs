@@ -136,3 +136,30 @@ async fn local_answer_wins_over_the_endpoint_address_of_an_import() {
     chain.client.apply(vec![ConfigItem::Local(app.ip(), LocalItem::Invalid)]);
     assert!(call(&chain.client.context, app).await.is_err(), "any other answer decides");
 }
+
+#[tokio::test]
+async fn a_saved_service_is_merged_with_its_saved_import() {
+    let (cluster, directory) = (TestCluster::new("east"), tempfile::tempdir().unwrap());
+    let agent = MockAgent::start(&cluster).await;
+    let west = by_gateway("west", Tier::Remote, closed_address(), &[TestCluster::new("west").id(CART)]);
+    let ConfigItem::Outbound(OutboundItem { import, .. }) = outbound(vec![west]) else { unreachable!() };
+    let import = wire::Outbound { import: Some(import.to_wire()), ..Default::default() };
+    let item = wire::ProxyItem { kind: Some(wire::proxy_item::Kind::Outbound(import)) };
+    agent.state().imports.insert(CLUSTER_IP, item);
+    let local = local_service(80, vec![plaintext(greeting_app("cart").await)]);
+    agent.answer(CLUSTER_IP, Kind::Service(wire::LocalService { uses_import: true, ..local }));
+    let caller = Caller::start(&cluster, &agent, Some(directory.path())).await;
+    assert_eq!(caller.call(SERVICE).await.as_deref(), Ok("cart"));
+    agent.stop(&caller).await;
+    let store = ConfigStore::new(directory.path());
+    eventually("the answer and the import are saved", || {
+        store.load().is_some_and(|(_, delta)| delta.rest.upserts.len() + delta.imports.len() == 3)
+    })
+    .await;
+    drop(caller);
+
+    let caller = Caller::start(&cluster, &agent, Some(directory.path())).await;
+    assert_eq!(caller.call(SERVICE).await.as_deref(), Ok("cart"));
+    let port = caller.context.current.load().resolve(&OutboundDestination::Local(SERVICE)).unwrap().port;
+    assert!(port.choices.iter().any(|choice| choice.cluster == name("west")));
+}

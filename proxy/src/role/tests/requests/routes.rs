@@ -7,6 +7,7 @@ mod cors;
 mod drains;
 mod endpoint_discovery;
 mod ingress;
+mod local_name;
 mod local_responses;
 mod mirrors;
 mod policies;

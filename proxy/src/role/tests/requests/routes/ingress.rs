@@ -357,3 +357,21 @@ async fn a_drain_closes_connections_after_their_responses() {
             .await;
     assert!(error.is_go_away(), "{error}");
 }
+
+#[tokio::test]
+async fn a_backend_with_the_clusterset_name_follows_its_import() {
+    let mut mesh = ingress_to(&[named_app("west").await], TO_CART).await;
+    let mut backend = local_backend(named_app("east").await, "http");
+    let local = backend.service.as_mut().unwrap();
+    (local.uses_import, local.ports[0].endpoints[0].terminating) = (true, true);
+    local.service.as_mut().unwrap().name = "cart".into();
+    let mut delta = gateway_with(http_route(TO_LOCAL), vec![backend]);
+    for host in &mut delta.virtual_hosts {
+        *host = String::from_utf8_lossy(host).replace("shop/local", "shop/cart").into_bytes();
+    }
+    mesh.set_gateway(delta);
+    let mut client = mesh.connect().await;
+    assert_eq!(client.call(&get("shop.test", "/")).await, "west");
+    mesh.chain.client.change(Vec::new(), vec![ConfigKey::Outbound(service())]);
+    assert_eq!(client.call(&get("shop.test", "/")).await, "east");
+}
