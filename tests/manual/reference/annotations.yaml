@@ -141,6 +141,13 @@ sections:
         kind: annotation
         objects: ServiceExport
         values: "`on` (default), `off`"
+      - name: local-name
+        kind: annotation or label
+        objects: Service, Namespace
+        values: "`clusterset`, `cluster` (default)"
+        description: >-
+          With `clusterset`, meshed callers and Gateways [treat the Service as the import](services.md#the-local-name-as-the-import) of the same
+          name. The Service's value wins.
       - name: opaque-ports
         kind: annotation
         objects: Service
