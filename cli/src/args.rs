@@ -9,6 +9,7 @@ use crate::commands::access::{self, AccessCommand};
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::config_objects::{self, ConfigListArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
+use crate::commands::drain::{self, DrainArgs};
 use crate::commands::explain::{ExplainArgs, RequestArgs};
 use crate::commands::history::HistoryArgs;
 use crate::commands::mesh::MeshCommand;
@@ -18,6 +19,7 @@ use crate::commands::stat::{self, StatArgs};
 use crate::commands::status::StatusArgs;
 use crate::commands::tap::{self, TapArgs};
 use crate::commands::token::TokenCommand;
+use crate::commands::transfer::{self, TransferArgs};
 use crate::commands::ui::{self, UiArgs};
 use crate::commands::upgrade::UpgradeArgs;
 use crate::commands::users::{AdminCommand, OperatorCommand, ReaderCommand};
@@ -238,7 +240,7 @@ pub enum Command {
     /// Show what changed in the federation, when, and by whom.
     #[command(after_help = examples::HISTORY)]
     History(HistoryArgs),
-    /// Simulate how calls would be routed if clusters were down, or if routes, policies, exports, gateways or endpoints changed.
+    /// Simulate how calls would be routed if clusters were down or drained, or if routes, policies, exports, gateways or endpoints changed.
     /// Changes nothing.
     #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
@@ -273,7 +275,7 @@ pub enum Command {
     /// Create, list and revoke read-only credentials.
     #[command(subcommand)]
     Reader(ReaderCommand),
-    /// Add and remove clusters.
+    /// Add, drain and remove clusters, and transfer the ownership of their services.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Federate with SPIRE, Istio or another SPIFFE trust domain.
@@ -488,6 +490,18 @@ pub enum ClusterCommand {
     /// `sealane cluster remove` revokes the cluster's permission to join.
     #[command(after_help = crate::install::cluster_add::HELP)]
     Add(Box<AddArgs>),
+    /// Move calls away from a cluster, so that it can be upgraded or replaced. Shows a preview first.
+    #[command(after_help = drain::HELP)]
+    Drain(DrainArgs),
+    /// End the drain of a cluster, so that it gets its calls again.
+    #[command(after_help = drain::UNDRAIN_HELP)]
+    Undrain {
+        /// The drained cluster.
+        name: ClusterName,
+    },
+    /// Make another exporter the owner of a cluster's services, so that its routes and policies take effect.
+    #[command(after_help = transfer::HELP)]
+    Transfer(TransferArgs),
     /// Let the leases of silent clusters expire. Use this when most clusters stopped sending heartbeats at once and really are gone.
     #[command(alias = "confirm-lapses", after_help = examples::EXPIRE_LEASES)]
     ExpireLeases,

@@ -7,7 +7,7 @@ use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, Federatio
 use crate::commands::access::{self, AccessCommand};
 use crate::commands::mesh::{self, MeshCommand};
 use crate::commands::users::{self, AdminCommand, OperatorCommand, ReaderCommand};
-use crate::commands::{clusters, explain, history, services, status, what_if};
+use crate::commands::{clusters, drain, explain, history, services, status, transfer, what_if};
 use crate::controller::{self, KubernetesCommand};
 use crate::k8s::hub::{HubCluster, ServerAccess};
 use crate::options::GlobalArgs;
@@ -45,6 +45,9 @@ pub fn run(args: Args) -> Result<ExitCode> {
             // Ask for confirmation locally: the command in the server's pod has no terminal.
             if let Command::Cluster(ClusterCommand::Remove { name, yes: false }) = &command {
                 run_single_threaded(commands::remove::confirm(ServerAccess::Kubernetes(&hub), name))?;
+            }
+            if let Command::Cluster(ClusterCommand::Drain(args)) = &command {
+                run_single_threaded(args.confirm(ServerAccess::Kubernetes(&hub)))?;
             }
             let ended = hub.relay(&command, std::env::args_os())?;
             if let Command::Cluster(ClusterCommand::Remove { name, .. }) = &command
@@ -189,6 +192,9 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             install::add_cluster(ServerAccess::Direct(&context), &args, format).await
         }
         Command::Upgrade(args) => commands::upgrade::run(ServerAccess::Direct(&context), args, format).await,
+        Command::Cluster(ClusterCommand::Drain(args)) => drain::drain(&context, &args, format).await,
+        Command::Cluster(ClusterCommand::Undrain { name }) => drain::undrain(&context, &name, format).await,
+        Command::Cluster(ClusterCommand::Transfer(args)) => transfer::run(&context, &args, format).await,
         Command::Cluster(ClusterCommand::ExpireLeases) => {
             commands::expire_leases::expire(&context, format).await
         }

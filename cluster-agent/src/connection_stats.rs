@@ -33,6 +33,7 @@ use sealane_core::diagnostics::access_digest::AccessSummary;
 use sealane_core::diagnostics::capabilities::CapabilityReport;
 use sealane_core::diagnostics::findings::{ConfigFinding, FindingKind};
 use sealane_core::diagnostics::foreign::ForeignReport;
+use sealane_core::diagnostics::open_connections::{OpenConnectionKey, OpenCounts};
 use sealane_core::diagnostics::outside::OutsideTraffic;
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
@@ -108,6 +109,11 @@ impl ProxyStatsCollector {
     /// The proxies whose last report with requests had some of this service.
     pub(crate) fn proxies_of(&self, service: &ServiceKey) -> BTreeSet<u64> {
         self.window().requests.proxies_of(service)
+    }
+
+    /// The open connections and the latest requests of each proxy.
+    pub(crate) fn open_connections_by_proxy(&self) -> Vec<(u64, OpenConnectionKey, OpenCounts)> {
+        self.window().open_connections.by_proxy(now_ms())
     }
 
     fn callers(&self) -> MutexGuard<'_, RecentCallers> {

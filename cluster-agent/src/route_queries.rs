@@ -4,6 +4,7 @@
 
 mod absence;
 mod access;
+mod drain;
 mod error;
 mod explain;
 mod explain_egress;
@@ -21,14 +22,15 @@ pub use absence::ObjectSource;
 pub use list::ListSources;
 pub use rollout::ForeignSources;
 
+use crate::connection_stats::ProxyStatsCollector;
 use crate::proxy_api::registry::ProxyRegistry;
+use drain::{DrainCallers, DrainComparison};
 use explain_egress::EgressExplainer;
 use sealane_agent_model::index::{ClusterIndex, IngressSync};
-use sealane_agent_model::observed_calls::ObservedCalls;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
 use sealane_api::agent_routes::{
-    GatewayController, ReplicaRollout, RouteAnswer, RouteQuery, RoutingDocument,
+    GatewayController, ReplicaRollout, RouteAnswer, RouteQuery, RoutingDocument, SentObjects,
 };
 use sealane_core::name::{ClusterName, Namespace, PodKey};
 use sealane_core::time::Millis;
@@ -59,6 +61,13 @@ pub struct RouteQuerySources {
     pub source: ObjectSource,
 }
 
+/// What a query wants to know about a drain.
+#[derive(Debug, Clone, Copy)]
+enum DrainQuery {
+    Preview { gateways: bool },
+    Traffic,
+}
+
 impl RouteQuerySources {
     /// Answers an encoded [`RouteQuery`] with an encoded [`RouteAnswer`], or with the reason for a refusal. Call it on a
     /// blocking thread of the runtime.
@@ -66,7 +75,7 @@ impl RouteQuerySources {
         &self,
         query: &[u8],
         proxies: &ProxyRegistry,
-        calls: &ObservedCalls,
+        stats: &ProxyStatsCollector,
     ) -> Result<Vec<u8>, String> {
         let query: RouteQuery = serde_json::from_slice(query)
             .map_err(|error| format!("the agent does not support this query ({error}): upgrade it"))?;
@@ -106,10 +115,11 @@ impl RouteQuerySources {
                 &service,
             )?,
             RouteQuery::ObservedCalls(filter) => {
-                let (statuses, index) = (proxies.subscribe().borrow().clone(), index());
+                let (calls, statuses, index) =
+                    (stats.observed_calls(), proxies.subscribe().borrow().clone(), index());
                 let blind_spots = calls.blind_spots(&index, statuses.values(), on_kubernetes);
                 let collector = observed::CallCollector::new(&index, &filter, on_kubernetes);
-                RouteAnswer::ObservedCalls(collector.collect(calls, &blind_spots, clock::now()))
+                RouteAnswer::ObservedCalls(collector.collect(&calls, &blind_spots, clock::now()))
             }
             RouteQuery::CheckCalls { workloads, assumed } => {
                 let policies = index().only_policies_with(Vec::new());
@@ -128,21 +138,63 @@ impl RouteQuerySources {
                 ingress.as_deref(),
                 &outages,
             )?),
+            RouteQuery::Drain { cluster, keep_percent, gateways } => self.drain(
+                config,
+                (proxies, stats),
+                (&cluster, keep_percent),
+                DrainQuery::Preview { gateways },
+            )?,
+            RouteQuery::DrainTraffic { cluster, keep_percent } => {
+                self.drain(config, (proxies, stats), (&cluster, keep_percent), DrainQuery::Traffic)?
+            }
             RouteQuery::PodNames { endpoints } => {
                 RouteAnswer::PodNames(pod_names::pod_names(&config.catalog, &index(), &endpoints))
             }
-            RouteQuery::Simulate { objects, received } => {
-                // Parse before taking the index's lock, because regular expressions compile slowly.
-                let objects = objects
-                    .iter()
-                    .map(|document| parse(document, config, self.source.creation_time()))
-                    .collect::<Result<_, _>>()?;
-                let index = index();
-                let model = TrafficModel::new(self, config, &index);
-                RouteAnswer::Simulate(simulate::simulate(model, ingress.as_deref(), objects, received)?)
-            }
+            RouteQuery::Simulate { objects, received } => self.simulate(config, &objects, received)?,
         };
         encode(&answer)
+    }
+
+    fn simulate(
+        &self,
+        config: &SharedProxyConfig,
+        objects: &[RoutingDocument],
+        received: Vec<SentObjects>,
+    ) -> Result<RouteAnswer, String> {
+        // Parse before taking the index's lock, because regular expressions compile slowly.
+        let objects = objects.iter().map(|document| parse(document, config, self.source.creation_time()));
+        let (objects, ingress) = (objects.collect::<Result<_, _>>()?, self.lists.ingress.borrow().clone());
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let model = TrafficModel::new(self, config, &index);
+        simulate::simulate(model, ingress.as_deref(), objects, received).map(RouteAnswer::Simulate)
+    }
+
+    fn drain(
+        &self,
+        config: &SharedProxyConfig,
+        (proxies, stats): (&ProxyRegistry, &ProxyStatsCollector),
+        (drained, keep_percent): (&str, u8),
+        query: DrainQuery,
+    ) -> Result<RouteAnswer, String> {
+        let drained = ClusterName::parse(drained).map_err(|error| error.to_string())?;
+        let (statuses, is_own) = (proxies.subscribe().borrow().clone(), drained == self.cluster);
+        let (calls, gauges) = (stats.observed_calls(), stats.open_connections_by_proxy());
+        let ingress = self.lists.ingress.borrow().clone();
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = DrainCallers::new(&statuses, matches!(self.source, ObjectSource::ApiServer(_)));
+        if is_own {
+            callers.add_local_callers(&drained, &index, &calls, clock::now());
+        }
+        let comparison =
+            DrainComparison::new(TrafficModel::new(self, config, &index), &drained, keep_percent);
+        Ok(match query {
+            DrainQuery::Preview { gateways } => RouteAnswer::Drain(
+                comparison.preview(&callers, ingress.as_deref().filter(|_| gateways && is_own)),
+            ),
+            DrainQuery::Traffic => {
+                RouteAnswer::DrainTraffic(comparison.remaining_traffic(&callers, &statuses, &gauges))
+            }
+        })
     }
 
     fn rollout(

@@ -12,6 +12,7 @@ mod callers;
 mod cluster;
 mod config_objects;
 mod connections;
+mod drain;
 mod egress;
 mod etag;
 mod events;
@@ -80,6 +81,7 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/servers", get(status::servers))
         .route("/clusters", get(cluster::clusters))
         .route("/clusters/{name}", get(cluster::cluster))
+        .route("/clusters/{name}/drain", get(drain::drain_progress))
         .route("/services", get(service::services))
         .route("/services/{namespace}/{name}", get(service::service))
         .route("/services/{namespace}/{name}/endpoints", get(service::endpoints))

@@ -278,6 +278,14 @@ impl StatusClient {
         self.request("rollout", Some(serde_json::to_vec(request)?.into())).await
     }
 
+    /// GET /api/v1/clusters/NAME/drain.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or the cluster is not drained.
+    pub async fn drain_progress(&self, cluster: &str) -> Result<sealane_api::drain_effects::DrainProgress> {
+        self.get(&format!("clusters/{cluster}/drain")).await
+    }
+
     /// GET /api/v1/history, with this query.
     ///
     /// # Errors

@@ -69,6 +69,7 @@ pub(super) const WHAT_IF: &str = "\
 Examples:
   sealane what-if --cluster-down west           who goes where, and who loses a service
   sealane what-if --cluster-down west,north
+  sealane what-if --cluster-drained west --keep 10%   what a drain would move, and what would stay
   sealane what-if -f shop.yaml --cluster east   as if east had these Services and ServiceExports
   sealane what-if -f route.yaml --cluster west   the shares of backends and clusters, before and after
   sealane what-if -f access.yaml --cluster west   what these policies would refuse; exits with 7 if anything
@@ -78,6 +79,7 @@ A scenario file has any of these fields for each cluster:
 
   clusters:
     west: {down: true}
+    north: {drain: {keep_percent: 10, gateways: true}}
     east:
       gateways_not_ready: [192.0.2.7:15443]   # all: every gateway
       endpoints_not_ready: {shop/cart: [all]}

@@ -112,7 +112,18 @@ fn shares(e: &Explanation) -> String {
         (traffic, _) => text.push_str(&traffic_policy_line(traffic.as_deref(), &e.from)),
     }
     text.extend(e.routing_error.iter().map(|why| format!("warning: {}\n", one_line(why.clone()))));
+    text.extend(e.drains.iter().map(|(name, drain)| format!("{name} is {}\n", drain.summary())));
+    if e.headless && !e.drains.is_empty() {
+        text.push_str("  a drain moves no calls of a headless service\n");
+    }
     text.extend(e.routing.iter().map(super::shares::service_text));
+    if let Some(open) = e.open_connections.as_ref().filter(|open| !open.is_empty()) {
+        let counts = Vec::from_iter(open.iter().map(|(cluster, count)| format!("{cluster} {count}")));
+        text.push_str(&format!(
+            "  open connections, which do not follow the shares: {}\n",
+            counts.join(", ")
+        ));
+    }
     text.extend(e.ejections.iter().map(|ejection| format!("  {}\n", super::shares::ejection_line(ejection))));
     text
 }
@@ -267,6 +278,19 @@ mod tests {
         assert_eq!(title(&of(held(Some(true)))), format!("{sees}east holds 1.50\n"));
         let other = "shop/cart, as the servers computed it for cluster east at revision 1.60\nwarning: east holds 1.50\n";
         assert_eq!([title(&of(held(Some(false)))), title(&of(held(None)))], [other, other]);
+    }
+
+    #[test]
+    fn drains_and_open_connections_are_shown_with_the_shares() {
+        let drain = sealane_api::Drain { since: "T1".to_owned(), ..Default::default() };
+        let explained = serde_json::json!({
+            "revision": "1.60", "age_ms": 0, "leader": 1, "namespace": "shop", "name": "db", "from": "east",
+            "imported": true, "not_imported": null, "exports": [], "conflicts": [], "decisions": [],
+            "drains": {"east": drain}, "open_connections": {"east": 8, "west": 1},
+        });
+        let expected =
+            "east is drained since T1\n  open connections, which do not follow the shares: east 8, west 1\n";
+        assert_eq!(shares(&serde_json::from_value(explained).unwrap()), expected);
     }
 
     #[test]

@@ -1,23 +1,25 @@
 //! `sealane cluster remove` and `sealane server remove`.
 
+use super::confirmation;
 use crate::k8s::hub::ServerAccess;
 use anyhow::{Context, Result, ensure};
-use sealane_api::{Cluster, Standing};
+use sealane_api::{Cluster, OnlyCopy, Standing};
 use sealane_client::admin;
 use sealane_client::credentials::{Context as AdminContext, ServerAddress};
+use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
+use sealane_core::text::one_line;
 use sealane_proto::federation::v1::{RemoveClusterRequest, RemoveServerRequest};
 use serde::Serialize;
-use std::io::{self, IsTerminal, Write};
 
 /// Asks for confirmation before a live cluster is removed. Asks only in a terminal.
 ///
 /// # Errors
 /// Fails if the answer is not yes, or no server reports whether the cluster is live.
 pub async fn confirm(servers: ServerAccess<'_>, name: &ClusterName) -> Result<()> {
-    if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
+    if !confirmation::is_interactive() {
         return Ok(());
     }
     let clusters = servers.clusters().await.context(
@@ -25,12 +27,31 @@ pub async fn confirm(servers: ServerAccess<'_>, name: &ClusterName) -> Result<()
     )?;
     let cluster = clusters.clusters.iter().find(|cluster| cluster.name == name.as_str());
     let Some(question) = cluster.and_then(question) else { return Ok(()) };
-    let mut out = io::stdout();
-    write!(out, "{question} ").and_then(|()| out.flush()).context("cannot print the confirmation prompt")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).context("cannot read the confirmation")?;
-    ensure!(is_yes(&answer), "nothing was removed, because you did not confirm");
+    let lost = only_copies(servers, name).await;
+    let warnings =
+        String::from_iter(lost.iter().map(|copy| format!("warning: {}\n", loss_text(copy, "would lose"))));
+    ensure!(
+        confirmation::ask(&format!("{warnings}{question}"))?,
+        "nothing was removed, because you did not confirm"
+    );
     Ok(())
+}
+
+/// The federation-wide objects that end with the cluster. A failure must not keep a broken cluster from being removed.
+async fn only_copies(servers: ServerAccess<'_>, name: &ClusterName) -> Vec<OnlyCopy> {
+    match servers.what_if(serde_json::json!({"clusters": {name.as_str(): {"down": true}}}).to_string()).await
+    {
+        Ok(answer) => answer.only_copies,
+        Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::NotFound(_))) => Vec::new(),
+        Err(error) => {
+            tracing::warn!("cannot check whether {name} has the only copy of a route or policy: {error:#}");
+            Vec::new()
+        }
+    }
+}
+
+fn loss_text(copy: &OnlyCopy, verb: &str) -> String {
+    one_line(format!("{} {verb} the only copy of {}", copy.service, copy.objects.join(", ")))
 }
 
 /// The prompt that asks the user to confirm a cluster's removal; `None` unless the cluster is live.
@@ -44,15 +65,13 @@ fn question(cluster: &Cluster) -> Option<String> {
     })
 }
 
-fn is_yes(answer: &str) -> bool {
-    ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
-}
-
 #[derive(Debug, Serialize)]
 struct RemoveClusterOutput {
     removed: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost_copies: Vec<OnlyCopy>,
 }
 
 /// Removes a cluster from the federation.
@@ -61,13 +80,17 @@ struct RemoveClusterOutput {
 /// Fails if there is no such cluster, or the write is refused.
 pub async fn cluster(context: &AdminContext, name: &ClusterName, format: OutputFormat) -> Result<()> {
     let mut client = admin::connect(context)?;
+    let lost_copies = only_copies(ServerAccess::Direct(context), name).await;
     let request = RemoveClusterRequest { key: admin::idempotency_key()?, name: name.to_string() };
     let reply =
         admin::write(context, async || Ok(client.remove_cluster(request.clone()).await?.into_inner()))
             .await?;
     let revision = reply.revision.map(|r| format!("{}.{}", r.generation, r.index));
-    output::print(format, &RemoveClusterOutput { removed: name.to_string(), revision }, |r| {
-        format!("removed cluster {} at revision {}", r.removed, output::or_dash(r.revision.as_ref()))
+    output::print(format, &RemoveClusterOutput { removed: name.to_string(), revision, lost_copies }, |r| {
+        let lost = String::from_iter(
+            r.lost_copies.iter().map(|copy| format!("\nwarning: {}", loss_text(copy, "has lost"))),
+        );
+        format!("removed cluster {} at revision {}{lost}", r.removed, output::or_dash(r.revision.as_ref()))
     })
 }
 
@@ -136,7 +159,7 @@ mod tests {
     use sealane_api::LeaseState;
 
     #[test]
-    fn only_live_cluster_prompts_and_only_yes_confirms() {
+    fn only_live_cluster_prompts() {
         let of = |standing, lease| question(&cluster(standing, lease, None));
         let prompt = of(Standing::Live, LeaseState::Live).unwrap();
         assert!(
@@ -145,8 +168,6 @@ mod tests {
         );
         assert_eq!(of(Standing::Joining, LeaseState::Never), None);
         assert_eq!(of(Standing::Withdrawn, LeaseState::Lapsed), None);
-        assert!(["y\n", "Yes\n"].into_iter().all(is_yes));
-        assert!(!["", "\n", "n\n", "yesterday\n"].into_iter().any(is_yes));
     }
 
     #[test]

@@ -46,7 +46,7 @@ Examples:
   sealane wait -f route.yaml -o json | jq .checks
 
 Exit codes: 0 the objects or the revision are in force; 3 an object, its CRD or its Gateway does not exist; 4 an object is \
-rejected, or a route gets no request; \
+rejected, a route gets no request, or a copy still differs from that of the service's owner at the timeout; \
 7 the timeout expired, or an agent or the servers are too old to check an object.";
 
 /// Arguments of `sealane wait`.
@@ -161,6 +161,9 @@ pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -
                     rollout.checks.extend(unchecked_by_old_servers(&since_05));
                     rollout.state = rollout.state.max(RolloutState::Pending);
                 }
+                if left.is_zero() {
+                    reject_differing_copies(&mut rollout);
+                }
                 if let Some(outcome) = args.outcome(&rollout.checks, waited, left.is_zero()) {
                     output::print(format, &rollout, text)?;
                     return Ok(outcome?);
@@ -178,6 +181,13 @@ pub async fn run(client: &StatusClient, args: &WaitArgs, format: OutputFormat) -
         }
         sleep(pause.min(left)).await;
         pause = longest_pause.min(pause * 2);
+    }
+}
+
+/// Ends the wait for the owners: a copy that still differs from theirs is rejected.
+fn reject_differing_copies(rollout: &mut Rollout) {
+    for check in rollout.checks.iter_mut().filter(|check| check.awaited_owner.is_some()) {
+        (check.state, rollout.state) = (RolloutState::Rejected, RolloutState::Rejected);
     }
 }
 
@@ -233,7 +243,7 @@ fn missing_object(check: &RolloutCheck, waited: Duration) -> Option<CommandFailu
     (waited >= grace_period).then(|| CommandFailure::NotFound(one_line(message)))
 }
 
-fn name_checks(checks: &[&RolloutCheck]) -> String {
+pub(super) fn name_checks(checks: &[&RolloutCheck]) -> String {
     let name = |check: &&RolloutCheck| {
         let cluster = check.cluster.as_ref().map(|cluster| format!(" in {cluster}")).unwrap_or_default();
         format!("{}{cluster} ({})", check.subject, reason(check))
@@ -292,6 +302,26 @@ mod tests {
     use super::*;
     use crate::args::{Args, Command};
     use clap::Parser;
+
+    #[test]
+    fn a_copy_that_differs_from_the_owners_is_rejected_only_at_the_timeout() {
+        let Command::Wait(args) = Args::parse_from(["sealane", "wait", "httproute/shop/a"]).command else {
+            panic!()
+        };
+        let check = RolloutCheck {
+            awaited_owner: Some("west".into()),
+            ..RolloutCheck::pending("a".into(), "b".into())
+        };
+        let freshness = sealane_api::Freshness { revision: "1.9".to_owned(), age_ms: None, leader: None };
+        let mut rollout =
+            Rollout { freshness, state: RolloutState::Pending, checks: vec![check], skipped: None };
+        assert!(args.outcome(&rollout.checks, Duration::ZERO, false).is_none());
+        reject_differing_copies(&mut rollout);
+        assert!(matches!(
+            args.outcome(&rollout.checks, Duration::ZERO, true),
+            Some(Err(CommandFailure::Refused(_)))
+        ));
+    }
 
     #[test]
     fn what_is_unchecked_or_unenforced_succeeds_only_with_its_flag() {

@@ -1,8 +1,10 @@
 //! `sealane what-if`: where callers would be routed, and which would lose a service, after hypothetical changes.
 
+use super::drain::{parse_percent, preview};
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
 use sealane_api::access::AccessVerdict;
+use sealane_api::drain_effects::SupposedDrain;
 use sealane_api::observed_calls::{CallCoverage, RefusedCall};
 use sealane_api::{CallersMoved, WhatIf};
 use sealane_client::exit::CommandFailure;
@@ -22,11 +24,17 @@ const MAX_FILE_SIZE: u64 = 2 * 1024 * 1024;
 
 /// Arguments of `sealane what-if`.
 #[derive(Debug, Clone, clap::Args)]
-#[command(group = clap::ArgGroup::new("assumptions").args(["cluster_down", "file"]).required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("assumptions").args(["cluster_down", "cluster_drained", "file"]).required(true).multiple(true))]
 pub struct WhatIfArgs {
     /// Assume that this cluster is down. For several clusters, separate them by commas or repeat the option.
     #[arg(long, value_name = "CLUSTER", value_delimiter = ',')]
     pub cluster_down: Vec<ClusterName>,
+    /// Assume that this cluster is drained.
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "file")]
+    pub cluster_drained: Option<ClusterName>,
+    /// The share of the drained cluster's traffic that stays.
+    #[arg(long, value_name = "PERCENT", default_value = "0%", value_parser = parse_percent, requires = "cluster_drained")]
+    pub keep: u8,
     /// A YAML or JSON file with the assumed changes, or with Services, ServiceExports, routes, TrafficPolicies,
     /// AccessPolicies and EgressPolicies; `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
@@ -49,13 +57,15 @@ pub struct WhatIfArgs {
 /// the observed connections are incomplete.
 pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
     let facts = args.file.as_deref().map(read).transpose()?;
+    let drain = SupposedDrain { keep_percent: args.keep, gateways: false };
+    let facts = facts.or_else(|| Some(preview::scenario(args.cluster_drained.as_ref()?, drain).into()));
     let mut query = Vec::new();
     if !args.cluster_down.is_empty() {
         query.push(format!("cluster_down={}", names(&args.cluster_down)));
     }
     query.extend(args.cluster.as_ref().map(|cluster| format!("cluster={cluster}")));
     query.extend(args.since.map(|since| format!("since={}s", since.as_secs())));
-    let answer = client.what_if(&query.join("&"), facts).await?;
+    let answer = client.what_if(&query.join("&"), facts).await.map_err(preview::explain_old_servers)?;
     output::print(format, &answer, text)?;
     Ok(check_preview(&answer.refusals, answer.coverage.as_ref(), args.allow_incomplete)?)
 }
@@ -96,9 +106,11 @@ pub(super) fn read(path: &Path) -> Result<Bytes> {
     Ok(decode_strict(&bytes).with_context(|| path.display().to_string())?.into())
 }
 
-fn text(answer: &WhatIf) -> String {
+pub(super) fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
-        true if !answer.shares.is_empty() || answer.coverage.is_some() => String::new(),
+        true if !answer.shares.is_empty() || answer.coverage.is_some() || answer.drain.is_some() => {
+            String::new()
+        }
         true if !answer.warnings.is_empty() => "no share changes".to_owned(),
         true => "nothing changes: all callers keep their current routes".to_owned(),
         false => output::table(
@@ -113,11 +125,12 @@ fn text(answer: &WhatIf) -> String {
             answer.left_out
         ));
     }
-    let warnings: Vec<String> =
-        answer.warnings.iter().map(|text| one_line(format!("warning: {text}"))).collect();
+    let warnings = answer.warnings.iter().cloned().chain(answer.drain.iter().flat_map(preview::warnings));
+    let warnings: Vec<String> = warnings.map(|text| one_line(format!("warning: {text}"))).collect();
     let parts = [text].into_iter().chain(answer.shares.iter().map(super::shares::change_text));
     let access = answer.coverage.as_ref().map(|coverage| refusals_text(&answer.refusals, coverage));
     parts
+        .chain(answer.drain.as_ref().map(preview::text))
         .chain(access)
         .chain([warnings.join("\n")])
         .filter(|part| !part.is_empty())
@@ -172,7 +185,12 @@ mod tests {
         let parse = |line: &str| <crate::args::Args as clap::Parser>::try_parse_from(line.split(' '));
         let error = parse("sealane what-if").unwrap_err().to_string();
         assert!(error.contains("--cluster-down") && error.contains("--file"), "{error}");
-        for options in ["--cluster-down west", "-f facts.yaml", "-f facts.yaml --cluster-down west"] {
+        for options in [
+            "--cluster-down west",
+            "--cluster-drained west --keep 5%",
+            "-f facts.yaml",
+            "-f facts.yaml --cluster-down west",
+        ] {
             assert!(parse(&format!("sealane what-if {options}")).is_ok(), "{options}");
         }
         assert!(parse("sealane what-if --cluster-down west --cluster east").is_err(), "it needs a file");
@@ -196,6 +214,8 @@ mod tests {
             warnings: Vec::new(),
             refusals: Vec::new(),
             coverage: None,
+            drain: None,
+            only_copies: Vec::new(),
         };
         let table = "SERVICE    CALLERS IN  CURRENT TARGET  NEW TARGET\n\
                      shop/cart  east        west            no endpoints\n\

@@ -35,6 +35,16 @@ impl OpenConnectionGauges {
         self.0.remove(&proxy);
     }
 
+    /// The entries of each proxy.
+    pub(super) fn by_proxy(&self, now: u64) -> Vec<(u64, OpenConnectionKey, OpenCounts)> {
+        let entries = self.0.iter().flat_map(|(proxy, report)| {
+            let is_recent = now.saturating_sub(report.received_ms) < REQUESTS_TTL_MS;
+            let reports = report.open.iter().chain(is_recent.then_some(&report.requests));
+            reports.flat_map(|it| &it.entries).map(|(key, counts)| (*proxy, key.clone(), *counts))
+        });
+        entries.collect()
+    }
+
     /// The sum of all reports. `connected` are the proxies that should have sent one.
     pub(super) fn summary(&self, connected: impl Iterator<Item = u64>, now: u64) -> OpenConnections {
         let open = self.0.values().filter_map(|report| report.open.as_ref());

@@ -33,7 +33,7 @@ pub struct StatsWindow {
     pub(super) requests: RequestWindow,
     pub(super) faults: FaultTracker,
     pub(super) dependencies: DependencyWindow,
-    open_connections: OpenConnectionGauges,
+    pub(super) open_connections: OpenConnectionGauges,
     /// The version and certificate expiry that each proxy reported.
     reported: BTreeMap<u64, (String, Millis)>,
     /// The pod of each proxy that does not report its pod, by connection ID.

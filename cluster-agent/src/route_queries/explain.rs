@@ -116,7 +116,8 @@ fn notes(model: TrafficModel<'_>, parent: &Target) -> Vec<String> {
             Some(why) => format!("{} from {} does not apply: {why}", status.key, status.sender),
         });
     let zones = "each caller prefers the endpoints in its own zone, which these shares do not show";
-    origins.chain((import.traffic == TrafficPolicy::Zone).then(|| zones.to_owned())).collect()
+    let drains = super::drain::notes(model, &parent.service);
+    origins.chain(drains).chain((import.traffic == TrafficPolicy::Zone).then(|| zones.to_owned())).collect()
 }
 
 /// The faults that the policy injects into the requests of the rule with this name.

@@ -87,8 +87,8 @@ impl QueryHandler {
     async fn answer_routes(&self, query: Vec<u8>) -> Result<Vec<u8>, String> {
         let (routes, proxies) =
             (self.routes.clone().ok_or("this agent has no routes")?, self.proxies.clone());
-        let calls = self.stats.observed_calls();
-        let answer = tokio::task::spawn_blocking(move || routes.answer(&query, &proxies, &calls));
+        let stats = self.stats.clone();
+        let answer = tokio::task::spawn_blocking(move || routes.answer(&query, &proxies, &stats));
         answer.await.map_err(|error| error.to_string())?
     }
 

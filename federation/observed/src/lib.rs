@@ -5,10 +5,12 @@
 //! - `suggestion`, `rules`: the policies of `sealane access suggest`.
 //! - `preview`: the refusals that `sealane what-if` lists.
 //! - `failover`: the input of the problem `failover-refused`.
+//! - `drain`: the preview of a drain, and the traffic that remains.
 //! - `names`, `time`: selectors, names and times as text.
 //!
 //! Invariant: no I/O, clock or randomness.
 
+mod drain;
 mod expected;
 mod failover;
 mod federation_calls;
@@ -20,6 +22,7 @@ mod suggestion;
 mod tests;
 mod time;
 
+pub use drain::{DrainAnswers, drain_importers, is_moved_call};
 pub use expected::{ExpectedCalls, expected_calls};
 pub use failover::refused_failovers;
 pub use federation_calls::{FederationCalls, mark_truncated};

@@ -3,6 +3,7 @@
 mod admission;
 mod api;
 mod ask;
+mod drain;
 mod events;
 mod harness;
 mod history;

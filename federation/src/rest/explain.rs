@@ -3,6 +3,7 @@
 
 mod agents;
 mod causes;
+mod connections;
 mod decisions;
 mod foreign;
 mod observations;
@@ -12,7 +13,7 @@ pub(super) use decisions::in_use;
 
 use super::ApiJson;
 use super::callers::CallerEjections;
-use super::cluster::{find_cluster, lease, standing, witnesses};
+use super::cluster::{drain, find_cluster, lease, standing, witnesses};
 use super::service::{ImporterQuery, conflict, key};
 use super::{ApiErrorResponse, ReadContext};
 use axum::extract::{Path, Query};
@@ -76,6 +77,7 @@ pub(super) async fn explain(
         edges,
     };
     causes.extend(problems.iter().flat_map(|problem| evidence.causes(problem)));
+    let drain_of = |name: &&ClusterName| Some((name.to_string(), drain(reading.state.cluster_named(name)?)?));
     let mut explanation = api::Explanation {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
@@ -101,19 +103,21 @@ pub(super) async fn explain(
         routing: None,
         routing_error: None,
         ejections: Vec::new(),
+        drains: exporters.iter().filter_map(drain_of).collect(),
+        open_connections: None,
         freshness: reading.freshness.clone(),
     };
     foreign::add(&mut explanation, (&key, &importer.name), super::foreign::reports(&reading, &collected));
     let (serving, state) = (reading.serving.clone(), reading.state.clone());
     // Release the read permit, because an agent may be slow.
     drop(reading);
-    agents::add(
+    let ejections = CallerEjections::of(&state, &collected, &importer.name);
+    agents::add(&mut explanation, &serving, &report, &ejections).await;
+    connections::add(
         &mut explanation,
-        &serving,
-        &report,
-        &CallerEjections::of(&state, &collected, &importer.name),
-    )
-    .await;
+        &key,
+        summary.and_then(|(summary, _)| summary.open_connections.as_ref()),
+    );
     Ok(ApiJson(explanation))
 }
 

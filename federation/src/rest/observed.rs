@@ -2,9 +2,11 @@
 //! `sealane_federation_observed` decides. The servers store no calls.
 
 mod failover_check;
+mod moved_calls;
 mod preview;
 
 pub(crate) use failover_check::failover_check_loop;
+pub(super) use moved_calls::refused_after_move;
 pub(super) use preview::preview;
 
 use super::routes::{AgentError, ask_agents, ask_each, importers};

@@ -38,6 +38,7 @@ pub(super) struct ConsistentParam {
         problems::problems,
         cluster::clusters,
         cluster::cluster,
+        super::drain::drain_progress,
         service::services,
         service::service,
         service::endpoints,

@@ -17,6 +17,7 @@ fn the_document_names_every_route_and_type() {
             "/api/v1/backup",
             "/api/v1/clusters",
             "/api/v1/clusters/{name}",
+            "/api/v1/clusters/{name}/drain",
             "/api/v1/connections",
             "/api/v1/events",
             "/api/v1/explain",

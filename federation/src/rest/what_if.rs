@@ -4,6 +4,7 @@ mod objects;
 mod outages;
 mod parse;
 mod route_shares;
+mod warnings;
 
 pub(super) use parse::parse_documents;
 
@@ -18,14 +19,17 @@ use objects::WhatIfObjects;
 use sealane_api as api;
 use sealane_api::CallersMoved;
 use sealane_api::agent_routes::AssumedOutage;
+use sealane_api::drain_effects::SupposedDrain;
+use sealane_core::model::drain::DrainSpec;
 use sealane_core::name::ClusterName;
-use sealane_core::state::State;
+use sealane_core::state::{Cluster, State};
 use sealane_core::text::encoding::decode_strict;
 use sealane_diagnostics::what_if::{
     AddressSelector, TrafficShift, WhatIfAssumption, WhatIfDiff, WhatIfError, WhatIfState, compare,
 };
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Maximum number of imports that one what-if simulation compares. One cluster's exports may be imported 500,000 times.
 const MAX_COMPARED_IMPORTS: usize = 10_000;
@@ -97,6 +101,7 @@ pub(super) async fn suppose(
 #[derive(Debug, Default, PartialEq)]
 struct WhatIfRequest {
     down: BTreeSet<ClusterName>,
+    drain: Option<(ClusterName, SupposedDrain)>,
     facts: Vec<(ClusterName, WhatIfAssumption)>,
     objects: BTreeMap<ClusterName, WhatIfObjects>,
     /// Policies are checked only against the calls of this time.
@@ -105,6 +110,25 @@ struct WhatIfRequest {
 
 impl WhatIfRequest {
     fn is_empty(&self) -> bool {
+        self.drain.is_none() && self.has_no_other_assumption()
+    }
+
+    /// The cluster to drain. Fails if the servers would refuse the drain.
+    fn checked_drain(
+        &self,
+        reading: &ReadContext,
+    ) -> Result<Option<(Arc<Cluster>, SupposedDrain)>, ApiErrorResponse> {
+        let Some((name, drain)) = &self.drain else { return Ok(None) };
+        let cluster = super::cluster::find_cluster(reading, name.as_str())?;
+        let spec = DrainSpec { keep_percent: drain.keep_percent, ..DrainSpec::default() };
+        reading
+            .state
+            .check_drain(name, &spec)
+            .map_err(|refusal| ApiErrorResponse::invalid(refusal.message))?;
+        Ok(Some((cluster, *drain)))
+    }
+
+    fn has_no_other_assumption(&self) -> bool {
         self.down.is_empty() && self.facts.is_empty() && self.objects.values().all(WhatIfObjects::is_empty)
     }
 
@@ -164,10 +188,21 @@ async fn run_what_if(
         super::cluster::find_cluster(&reading, cluster.as_str())?;
         policies.insert(cluster.clone(), objects.policies.clone());
     }
+    let (drain, is_only_drain) = (request.checked_drain(&reading)?, request.has_no_other_assumption());
+    let absent =
+        BTreeSet::from_iter(request.down.iter().chain(request.drain.iter().map(|(name, _)| name)).cloned());
     let redefined = request.objects.values().flat_map(WhatIfObjects::redefined).collect();
     let (difference, freshness) = reading.compute(move |reading| request.compare(&reading.state)).await?;
-    let (WhatIfDiff { shifts, skipped, owner_changes }, outages) = difference?;
-    let mut warnings = Vec::from_iter(owner_changes.iter().map(route_shares::owner_warning));
+    let (difference, outages) = difference?;
+    let (mut warnings, only_copies) = warnings::of(&state, &difference, &absent);
+    if drain.is_some() && !is_only_drain {
+        warnings.push("the drain and the other assumptions were simulated separately".to_owned());
+    }
+    let drain = async {
+        let Some((cluster, drain)) = &drain else { return Ok((None, Vec::new())) };
+        let (preview, warnings) = super::drain::preview(&serving, &state, cluster, *drain).await?;
+        Ok::<_, ApiErrorResponse>((Some(preview), warnings))
+    };
     if !outages.is_empty() && !routes.is_empty() {
         warnings.push("the assumed routes and the assumed outages were simulated separately".to_owned());
     }
@@ -177,20 +212,23 @@ async fn run_what_if(
             None => Ok(route_shares::SimulatedShares::default()),
         }
     };
-    let (routes, access, outages) = tokio::join!(
+    let (routes, drain, access, outages) = tokio::join!(
         routes,
+        drain,
         preview(&serving, policies, max_age_ms),
         outages::simulate(&serving, &state, outages)
     );
-    let (routes, access) = (routes?, access?);
+    let (routes, (drain, drain_warnings), access) = (routes?, drain?, access?);
     let mut result = api::WhatIf {
         freshness,
-        changes: shifts.iter().map(to_api_shift).collect(),
-        left_out: count(skipped),
+        changes: difference.shifts.iter().map(to_api_shift).collect(),
+        left_out: count(difference.skipped),
         shares: routes.changes,
-        warnings: [warnings, routes.warnings, access.warnings].concat(),
+        warnings: [warnings, routes.warnings, access.warnings, drain_warnings].concat(),
         refusals: access.refusals,
         coverage: access.coverage,
+        drain,
+        only_copies,
     };
     outages.apply(&mut result, &redefined);
     Ok(ApiJson(result))

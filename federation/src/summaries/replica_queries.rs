@@ -35,7 +35,7 @@ pub(crate) type ReplicaAnswers = Result<Vec<RouteAnswer>, String>;
 type ReplicaAnswer = Result<answer::Kind, String>;
 
 impl SummaryService {
-    /// Sends each cluster its query about routes. Rollouts and observed calls need the answers of all replicas, and any other query only one.
+    /// Sends each cluster its query about routes. Rollouts, drains and observed calls need the answers of all replicas, and any other query only one.
     ///
     /// # Errors
     /// Fails if too many queries are in flight.
@@ -44,7 +44,13 @@ impl SummaryService {
         queries: Vec<(ClusterId, Arc<RouteQuery>)>,
     ) -> Result<BTreeMap<ClusterId, ReplicaAnswers>, AgentQueryError> {
         let per_replica = queries.iter().filter(|(_, query)| {
-            matches!(**query, RouteQuery::Rollout { .. } | RouteQuery::ObservedCalls(_))
+            matches!(
+                **query,
+                RouteQuery::Rollout { .. }
+                    | RouteQuery::ObservedCalls(_)
+                    | RouteQuery::Drain { .. }
+                    | RouteQuery::DrainTraffic { .. }
+            )
         });
         let needs_all: BTreeSet<ClusterId> = per_replica.map(|(cluster, _)| *cluster).collect();
         let encode = |(cluster, query): (ClusterId, Arc<RouteQuery>)| {

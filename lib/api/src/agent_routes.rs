@@ -4,6 +4,7 @@
 
 use crate::access::{AccessReport, CheckedCaller};
 use crate::config_objects::{ClusterObjects, ConfigCategory, ConfigFilter, ReportedFinding};
+use crate::drain_effects::{ClusterDrainEffects, ClusterDrainTraffic};
 use crate::egress::{EgressReport, EgressRequest};
 use crate::ingress::{ClusterGateways, UrlRequest};
 use crate::observed_calls::{CallFilter, CallVerdicts, ClusterCalls, WorkloadCalls};
@@ -90,6 +91,22 @@ pub enum RouteQuery {
         /// One entry for each affected cluster.
         outages: Vec<AssumedOutage>,
     },
+    /// What would this drain do to the cluster's callers?
+    Drain {
+        /// The drained cluster.
+        cluster: String,
+        /// The share of its calls that stays.
+        keep_percent: u8,
+        /// Whether its Gateways fail their health check.
+        gateways: bool,
+    },
+    /// Which traffic do the replica's proxies still exchange with this drained cluster?
+    DrainTraffic {
+        /// The drained cluster.
+        cluster: String,
+        /// The share of its calls that stays.
+        keep_percent: u8,
+    },
     /// Which pods are behind these endpoints of the cluster?
     PodNames {
         /// Endpoint ids, IP addresses, or IP addresses with a port.
@@ -135,6 +152,10 @@ pub enum RouteAnswer {
     RestrictedExports(BTreeSet<String>),
     /// Every import that has routes or a TrafficPolicy, and every Gateway.
     Outage(Vec<ImportOutage>),
+    /// What moves, and what stays.
+    Drain(ClusterDrainEffects),
+    /// The traffic in the proxies' last reports.
+    DrainTraffic(ClusterDrainTraffic),
     /// The pod of each endpoint that has one.
     PodNames(BTreeMap<String, String>),
     /// The simulated traffic.

@@ -8,6 +8,7 @@ pub mod ask;
 pub mod config_objects;
 pub mod connections;
 mod drain;
+pub mod drain_effects;
 pub mod egress;
 mod events;
 mod foreign;
@@ -31,7 +32,7 @@ pub use observations::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 pub use problems::{Problem, ProblemSubject, Problems, Severity};
 pub use traffic::{Pair, Traffic};
 pub use trust::{ClusterRoots, Root, ServerCertificates, Trust};
-pub use what_if::{CallersMoved, SupposedCluster, Supposition, WhatIf};
+pub use what_if::{CallersMoved, OnlyCopy, SupposedCluster, Supposition, WhatIf};
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -786,6 +787,12 @@ pub struct Explanation {
     /// What the calling cluster's proxies have ejected of the service and its backends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejections: Vec<requests::EjectionRow>,
+    /// The drains of the exporting clusters, by cluster. The notes of `routing` say what they move.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drains: BTreeMap<String, Drain>,
+    /// The calling cluster's open connections to the service and its backends, by called cluster; absent if they are not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_connections: Option<BTreeMap<String, u64>>,
 }
 
 impl Explanation {

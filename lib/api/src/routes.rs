@@ -113,6 +113,9 @@ pub struct RolloutCheck {
     /// Set if the state is `pending` for another cause than a change that is still on its way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_cause: Option<PendingCause>,
+    /// Set if the object is `pending` because the service's owner has no equal copy yet: the owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_owner: Option<String>,
     /// The conditions that are false, although the proxies have applied the object.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -131,6 +134,7 @@ impl RolloutCheck {
             lagging: LaggingProxies::default(),
             absence: None,
             pending_cause: None,
+            awaited_owner: None,
             warnings: Vec::new(),
         }
     }

@@ -28,6 +28,21 @@ pub struct WhatIf {
     /// Which connections were checked; absent if no AccessPolicy or EgressPolicy was simulated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<crate::observed_calls::CallCoverage>,
+    /// What the simulated drain would do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<crate::drain_effects::DrainPreview>,
+    /// The federation-wide objects that only a cluster has which is assumed to be down or drained, or to end its export.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only_copies: Vec<OnlyCopy>,
+}
+
+/// Federation-wide objects that none of a service's other exporters has. They end with the cluster's export or membership.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OnlyCopy {
+    /// The service, as `NAMESPACE/NAME`.
+    pub service: String,
+    /// The objects, such as `HTTPRoute shop/cart`.
+    pub objects: Vec<String>,
 }
 
 /// How the simulated changes would reroute one cluster's callers of a service.
@@ -59,6 +74,9 @@ pub struct Supposition {
 pub struct SupposedCluster {
     /// Whether the whole cluster is assumed to be down.
     pub down: bool,
+    /// Set if the cluster is assumed to be drained. A request may have one drain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<crate::drain_effects::SupposedDrain>,
     /// The gateways that are assumed not to be ready, by address.
     pub gateways_not_ready: Vec<String>,
     /// The endpoints that are assumed not to be ready, by service and address.

@@ -9,7 +9,7 @@ mod ownership;
 #[cfg(test)]
 mod tests;
 
-pub use compare::{TrafficShift, WhatIfDiff, compare};
+pub use compare::{TrafficShift, UnprotectedExporters, WhatIfDiff, compare};
 pub use facts::{AddressSelector, WhatIfAssumption};
 pub use ownership::{MAX_TRANSFERRED_SERVICES, OnlyCopy, TransferError, TransferPlan};
 

@@ -140,6 +140,7 @@ async fn every_response_matches_openapi_schema() {
             ("/api/v1/clusters/{name}", "/api/v1/clusters/west", 200),
             ("/api/v1/clusters/{name}", "/api/v1/clusters/north", 404),
             ("/api/v1/clusters/{name}", "/api/v1/clusters/NORTH", 400),
+            ("/api/v1/clusters/{name}/drain", "/api/v1/clusters/west/drain", 404),
             ("/api/v1/services", "/api/v1/services", 200),
             ("/api/v1/services/{namespace}/{name}", "/api/v1/services/shop/cart", 200),
             ("/api/v1/services/{namespace}/{name}", "/api/v1/services/shop/none", 404),

@@ -20,7 +20,7 @@ use sealane_trust::tls::TlsIdentity;
 use sealane_trust::{clock, pem};
 use std::path::{Path, PathBuf};
 
-async fn backup(bench: &TestServers) -> VerifiedBackup {
+pub(super) async fn backup(bench: &TestServers) -> VerifiedBackup {
     let (status, bytes) = bench.get(1, "/api/v1/backup?consistent=true").await;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&bytes));
     VerifiedBackup::read(&bytes[..]).unwrap()
@@ -44,7 +44,7 @@ fn root_key(home: &Path) -> PathBuf {
 }
 
 /// Destroys the only server and restores the federation. Returns the new server's id.
-async fn lose_and_restore(bench: &mut TestServers, backup: VerifiedBackup) -> u64 {
+pub(super) async fn lose_and_restore(bench: &mut TestServers, backup: VerifiedBackup) -> u64 {
     let home = bench.dir.path().join("1");
     let saved_key = bench.dir.path().join("kept.key");
     std::fs::copy(root_key(&home), &saved_key).unwrap();

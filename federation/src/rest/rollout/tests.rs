@@ -126,6 +126,25 @@ fn only_the_requested_version_can_be_rejected() {
 }
 
 #[test]
+fn an_equal_copy_passes_and_one_that_differs_waits_for_the_owner() {
+    let overridden = Obstacle { state: RolloutState::Overridden, reason: "replaced".into() };
+    let mut equal = ObjectRollout { own: own(1).own, ..received(1) };
+    equal.received[0].obstacle = Some(overridden);
+    assert_eq!(verdict(facts(vec![own(1)], vec![equal])), "east InForce | west InForce | east InForce");
+    let conflicted = |mut entry: ObjectRollout| {
+        entry.own.as_mut().unwrap().obstacle =
+            Some(Obstacle { state: RolloutState::Rejected, reason: "Conflicted: why".into() });
+        entry
+    };
+    let both =
+        facts(vec![conflicted(own(1))], vec![conflicted(ObjectRollout { own: own(2).own, ..received(1) })]);
+    let checks = both.check_object(0, &named("httproute/shop/canary").unwrap());
+    let states =
+        Vec::from_iter(checks.iter().take(2).map(|check| (check.state, check.awaited_owner.as_deref())));
+    assert_eq!(states, [(RolloutState::Pending, Some("west")), (RolloutState::Rejected, None)]);
+}
+
+#[test]
 fn revision_must_reach_every_cluster() {
     let check =
         |revision: &str| lines(facts(vec![own(1)], vec![own(1)]).check_revision(revision.parse().unwrap()));

@@ -16,6 +16,9 @@ use sealane_core::name::ClusterName;
 use sealane_core::time::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How agents begin the obstacle of a condition with the reason `Conflicted`.
+const CONFLICTED_PREFIX: &str = "Conflicted:";
+
 /// What one cluster reports.
 pub(super) struct ClusterReport {
     /// The replicas' reports, each with one entry for each object; or why one is missing.
@@ -146,6 +149,7 @@ impl ClusterReport {
             lagging,
             absence: None,
             pending_cause: None,
+            awaited_owner: None,
             warnings: Vec::new(),
         }
     }
@@ -235,6 +239,7 @@ impl RolloutFacts {
                     .or_else(|| export_obstacle(entry.export.as_ref()?, stored))
             };
             let check = report.check_object(at, (&subject, cluster), obstacle);
+            let check = self.await_owner(check, cluster, own);
             checks.push(report.check_enforcement(at, report.check_selected_pods(at, check)));
             if let Some(own) = own.filter(|own| self.other_version(own).is_none()) {
                 checks.extend(self.check_receivers(at, (&subject, cluster), own));
@@ -252,6 +257,34 @@ impl RolloutFacts {
             only.absence = self.absence(at);
         }
         checks
+    }
+
+    /// Keeps a copy pending that conflicts with that of the owner, because a rollout may reach the owner later.
+    fn await_owner(
+        &self,
+        check: RolloutCheck,
+        cluster: &ClusterName,
+        own: Option<&OwnObject>,
+    ) -> RolloutCheck {
+        let is_conflicted = check.state == RolloutState::Rejected
+            && check.reason.as_ref().is_some_and(|reason| reason.starts_with(CONFLICTED_PREFIX));
+        let services = own.into_iter().flat_map(|own| &own.travels_with);
+        let mut owners = services.filter_map(|service| self.receivers.get(service)).map(|(owner, _)| owner);
+        match owners.find(|owner| is_conflicted && *owner != cluster) {
+            Some(owner) => {
+                RolloutCheck { state: RolloutState::Pending, awaited_owner: Some(owner.to_string()), ..check }
+            }
+            None => check,
+        }
+    }
+
+    /// Whether the importers are checked against the copy of `source`: that of the owner, or else the first that is in force.
+    fn represents_copies(&self, at: usize, source: &ClusterName, owner: &ClusterName) -> bool {
+        let copy = |name: &ClusterName| {
+            self.reports.get(name)?.own(at).filter(|_| self.source.as_ref().is_none_or(|only| only == name))
+        };
+        let is_in_force = |name: &&ClusterName| copy(name).is_some_and(|own| own.obstacle.is_none());
+        source == owner || (copy(owner).is_none() && self.reports.keys().find(is_in_force) == Some(source))
     }
 
     /// The clusters that did not answer, and that no check is about. They may have the objects too.
@@ -328,8 +361,10 @@ impl RolloutFacts {
     ) -> Vec<RolloutCheck> {
         let mut services: BTreeMap<&ClusterName, Vec<&String>> = BTreeMap::new();
         for service in &own.travels_with {
-            let receivers = self.receivers.get(service).filter(|(owner, _)| owner == source);
-            for cluster in receivers.into_iter().flat_map(|(_, clusters)| clusters) {
+            let receivers =
+                self.receivers.get(service).filter(|(owner, _)| self.represents_copies(at, source, owner));
+            for cluster in receivers.into_iter().flat_map(|(_, clusters)| clusters).filter(|it| *it != source)
+            {
                 services.entry(cluster).or_default().push(service);
             }
         }
@@ -341,7 +376,13 @@ impl RolloutFacts {
                     .find(|received| received.service == **service)
                 {
                     Some(received) if received.digest == own.digest => {
-                        received.obstacle.clone().map(|obstacle| with_source_state(obstacle, own))
+                        // An equal copy that takes the place of the received one changes nothing.
+                        let has_copy = entry.own.as_ref().is_some_and(|copy| copy.digest == own.digest);
+                        let obstacle = received
+                            .obstacle
+                            .clone()
+                            .filter(|it| !has_copy || it.state != RolloutState::Overridden);
+                        obstacle.map(|obstacle| with_source_state(obstacle, own))
                     }
                     Some(_) => Some(pending("its agent has another version")),
                     None => Some(pending(format!("its agent has not received it, or cannot reach {source}"))),

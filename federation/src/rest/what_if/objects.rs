@@ -3,8 +3,8 @@
 
 use sealane_api::agent_routes::RoutingDocument;
 use sealane_core::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind,
-    SessionAffinity, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy, export_of,
+    Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, REQUIRE_POLICY_ANNOTATION,
+    ServiceFacts, ServiceKind, SessionAffinity, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy, export_of,
 };
 use sealane_core::name::{ClusterName, Namespace, PortName, ServiceKey, ServiceName};
 use sealane_core::state::State;
@@ -34,6 +34,7 @@ pub(super) struct WhatIfObjects {
 #[derive(Debug, PartialEq)]
 struct ParsedServiceExport {
     importers: Option<BTreeSet<ClusterName>>,
+    required_policy: Option<String>,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
 }
@@ -181,7 +182,7 @@ impl WhatIfObjects {
             (None, Some(before)) => (before.labels.clone(), before.annotations.clone()),
             (None, None) => Default::default(),
         };
-        let spec = match (self.services.get(service), before) {
+        let mut spec = match (self.services.get(service), before) {
             (Some(facts), _) => {
                 let mut spec = export_of(Some(facts), labels, annotations);
                 if let Ok(spec) = &mut spec
@@ -198,6 +199,24 @@ impl WhatIfObjects {
                     .to_owned());
             }
         };
+        if let Ok(ExportSpec { protection, .. }) = &mut spec {
+            protection.required_policy = match declared {
+                Some(declared) => declared.required_policy.clone(),
+                None => before.and_then(|before| before.protection.required_policy.clone()),
+            };
+            // An AccessPolicy of that name in the same file is assumed to select the pods.
+            let is_assumed = |name: &&String| {
+                self.policies.iter().any(|policy| {
+                    let metadata = &policy["metadata"];
+                    policy["kind"] == "AccessPolicy"
+                        && metadata["name"] == name.as_str()
+                        && metadata["namespace"].as_str().unwrap_or("default") == service.namespace.as_str()
+                })
+            };
+            protection
+                .enforced_policies
+                .extend(protection.required_policy.as_ref().filter(is_assumed).cloned());
+        }
         let importers = match declared {
             Some(declared) => declared.importers.clone(),
             None => existing.and_then(|existing| existing.importers.clone()),
@@ -236,7 +255,8 @@ fn export(object: ManifestObject<ExportFields>) -> Result<ParsedServiceExport, S
         annotations.insert(TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string());
     }
     let labels = spec.exported_labels.unwrap_or_default();
-    Ok(ParsedServiceExport { importers: importers.transpose()?, labels, annotations })
+    let required_policy = given.get(REQUIRE_POLICY_ANNOTATION).map(|name| name.trim().to_owned());
+    Ok(ParsedServiceExport { importers: importers.transpose()?, required_policy, labels, annotations })
 }
 
 fn service(fields: ServiceFields) -> Result<ServiceFacts, String> {

@@ -59,6 +59,11 @@ fn add_assumptions(
     for name in supposed.not_exported {
         fact(WhatIfAssumption::NotExported(service("not_exported", &name)?));
     }
+    if let Some(drain) = supposed.drain
+        && request.drain.replace((cluster.clone(), drain)).is_some()
+    {
+        return Err("drain: one request can simulate the drain of only one cluster".to_owned());
+    }
     if supposed.down {
         request.down.insert(cluster.clone());
     }

@@ -4,14 +4,17 @@ use crate::context::ServerContext;
 use crate::rest::ApiErrorResponse;
 use crate::rest::routes::{ask_agents, confirmed, importers, limited};
 use crate::summaries::ReplicaAnswers;
-use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument, SentObjects, Simulation};
+use sealane_api::agent_routes::{
+    RouteAnswer, RouteQuery, RoutingDocument, SentObject, SentObjects, Simulation,
+};
 use sealane_api::routes::SharesChange;
 use sealane_core::command::ROUTES_VERSION;
-use sealane_core::compute::RoutingOwnerChange;
 use sealane_core::identity::ClusterId;
+use sealane_core::model::routing::FederatedObject;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, State};
 use sealane_core::text::name_list;
+use sealane_diagnostics::what_if::OnlyCopy;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most importing clusters that one request simulates.
@@ -68,11 +71,16 @@ pub(super) async fn simulate(
     let mut received: BTreeMap<ClusterId, Vec<SentObjects>> = BTreeMap::new();
     for sent in sent {
         let Ok(service) = ServiceKey::parse(&sent.service) else { continue };
-        match state.service_config(&service).owner.map(|owner| owner.cluster) {
-            Some(owner) if owner.id != source.id => shares.warnings.push(format!(
-                "the objects for {service} would not apply federation-wide, and would show Conflicted: {} has the oldest export",
-                owner.name
-            )),
+        let config = state.service_config(&service);
+        let is_in_force = |assumed: &SentObject| config.objects().any(|object| is_copy(assumed, object));
+        shares.warnings.extend(only_copy_warning(state, &service, source.id, &sent));
+        match config.owner.map(|owner| owner.cluster) {
+            Some(owner) if owner.id != source.id => shares.warnings.extend((!sent.objects.iter().all(is_in_force)).then(|| {
+                format!(
+                    "the objects for {service} would not apply federation-wide, and would show Conflicted: {} has no equal copy, and is the owner",
+                    owner.name
+                )
+            })),
             Some(_) if !serving.supports(ROUTES_VERSION) => shares.warnings.push(format!(
                 "the objects for {service} would not apply federation-wide before `sealane server raise-version`"
             )),
@@ -116,12 +124,23 @@ fn unready(state: &State, service: &ServiceKey, importer: &Cluster) -> BTreeMap<
     counts.collect()
 }
 
-pub(super) fn owner_warning(change: &RoutingOwnerChange) -> String {
-    let RoutingOwnerChange { service, before, after, objects_before, objects_after } = change;
-    format!(
-        "the right to send routes for {service} would move from {before} to {after} (federation-wide objects: \
-         {objects_before} from {before}, then {objects_after} from {after})"
-    )
+/// Whether an assumed object is an equal copy of one that a cluster sends.
+fn is_copy(assumed: &SentObject, object: &FederatedObject) -> bool {
+    assumed.kind == object.kind && assumed.name == object.name && assumed.spec == *object.spec
+}
+
+/// Warns of the objects in force that `source` would no longer send, and that no other exporter has.
+fn only_copy_warning(
+    state: &State,
+    service: &ServiceKey,
+    source: ClusterId,
+    sent: &SentObjects,
+) -> Option<String> {
+    let mut lost = OnlyCopy::of(state, service, |id| id == source)?.objects;
+    lost.retain(|name| {
+        sent.objects.iter().all(|it| *name != format!("{} {}/{}", it.kind, service.namespace, it.name))
+    });
+    (!lost.is_empty()).then(|| format!("{service} would lose the only copy of {}", lost.join(", ")))
 }
 
 #[cfg(test)]

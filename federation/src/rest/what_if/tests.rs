@@ -23,7 +23,7 @@ kind: ServiceExport
 metadata:
   name: cart
   namespace: shop
-  annotations: {sealane.dev/importers: 'west, north'}
+  annotations: {sealane.dev/importers: 'west, north', sealane.dev/require-policy: deny}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -62,6 +62,7 @@ fn manifests_are_read_as_they_are() {
     assert_eq!(*service, key("shop/cart"));
     assert_eq!(export.importers, Some([name("north"), name("west")].into()));
     assert_eq!(export.spec.as_ref().unwrap().ports[0].to_string(), "http 80/TCP");
+    assert_eq!(export.spec.as_ref().unwrap().protection.required_policy.as_deref(), Some("deny"));
 }
 
 #[test]
@@ -71,6 +72,7 @@ fn invalid_assumptions_are_refused_with_reason() {
         ("clusters: {west: {dwon: true}}", "unknown field `dwon`"),
         ("clusters: {West: {down: true}}", "invalid cluster name"),
         ("clusters: {west: {not_exported: [cart]}}", "clusters.west.not_exported: invalid service"),
+        ("clusters: {west: {drain: {}}, east: {drain: {}}}", "the drain of only one cluster"),
         ("cluster: west", "neither `clusters`"),
         (
             "{kind: Service, metadata: {name: cart}, spec: {ports: [{port: lots}]}}",

@@ -1,6 +1,6 @@
 //! Compares a simulated state with the real one, to find the callers whose traffic would move.
 
-use super::WhatIfState;
+use super::{OnlyCopy, WhatIfState};
 use sealane_core::apply::events::ClusterFact;
 use sealane_core::compute::incremental::affected;
 use sealane_core::compute::{RoutingOwnerChange, ViewComputation};
@@ -20,6 +20,37 @@ pub struct WhatIfDiff {
     pub skipped: usize,
     /// The services for which another cluster would get the right to send routes.
     pub owner_changes: Vec<RoutingOwnerChange>,
+    /// The objects that would end with the deleted exports.
+    pub lost_copies: Vec<OnlyCopy>,
+    /// The exporters that would get no more calls, because they lack a required policy.
+    pub unprotected: Vec<UnprotectedExporters>,
+}
+
+/// Exporters that do not report a required AccessPolicy. Agents before 0.5 report none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnprotectedExporters {
+    /// The service.
+    pub service: ServiceKey,
+    /// The policy's name.
+    pub policy: String,
+    /// The exporters.
+    pub clusters: BTreeSet<ClusterName>,
+}
+
+/// The exporters that lack a required policy in `after`, and did not in `before`.
+fn unprotected(before: &State, after: &State, service: &ServiceKey) -> Vec<UnprotectedExporters> {
+    let missing = |state: &State, id: ClusterId| {
+        let required = state.service_config(service).required_policy();
+        state.exporter(service, id)?.spec.protection.missing_policy(required).map(str::to_owned)
+    };
+    let mut by_policy = BTreeMap::<String, BTreeSet<ClusterName>>::new();
+    for cluster in after.exporters(service).map(|exporter| exporter.cluster) {
+        if let (None, Some(policy)) = (missing(before, cluster.id), missing(after, cluster.id)) {
+            by_policy.entry(policy).or_default().insert(cluster.name.clone());
+        }
+    }
+    let entry = |(policy, clusters)| UnprotectedExporters { service: service.clone(), policy, clusters };
+    by_policy.into_iter().map(entry).collect()
 }
 
 /// A change in where one cluster's callers of a service would go.
@@ -63,9 +94,19 @@ pub fn compare(state: &State, what_if: &WhatIfState, max: usize) -> WhatIfDiff {
         (!shift.loses(), shift.service.clone(), shift.importer.clone())
     });
     let changed: BTreeSet<&ServiceKey> = what_if.events.shards.keys().map(|(service, _)| service).collect();
+    let after = &what_if.state;
     let owner_changes =
-        changed.into_iter().filter_map(|service| RoutingOwnerChange::between(state, &what_if.state, service));
-    WhatIfDiff { shifts, skipped: all.saturating_sub(max), owner_changes: owner_changes.collect() }
+        changed.iter().filter_map(|service| RoutingOwnerChange::between(state, after, service));
+    let lost =
+        |service: &&ServiceKey| OnlyCopy::of(state, service, |id| after.exporter(service, id).is_none());
+    WhatIfDiff {
+        shifts,
+        skipped: all.saturating_sub(max),
+        // With equal copies, the same objects stay in force.
+        owner_changes: owner_changes.filter(|it| it.objects_before + it.objects_after > 0).collect(),
+        lost_copies: changed.iter().filter_map(lost).collect(),
+        unprotected: changed.iter().flat_map(|service| unprotected(state, after, service)).collect(),
+    }
 }
 
 /// The importing clusters of each service whose routing may differ between the real and the simulated state.

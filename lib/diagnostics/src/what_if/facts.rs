@@ -37,7 +37,7 @@ pub enum WhatIfAssumption {
     /// The cluster does not export a service.
     NotExported(ServiceKey),
     /// The cluster exports a service with these properties. A new export gets one ready pod with a sidecar. An existing one
-    /// keeps its routes.
+    /// keeps its routes and its AccessPolicies.
     Exported(ServiceKey, Export),
 }
 
@@ -76,6 +76,8 @@ pub(super) fn changes(
             let mut assumed = export.clone();
             if let (Ok(spec), Ok(existing)) = (&mut assumed.spec, shard(service)) {
                 spec.routing = existing.export.routing().to_vec();
+                let enforced = existing.export.spec.iter().flat_map(|it| &it.protection.enforced_policies);
+                spec.protection.enforced_policies.extend(enforced.cloned());
             }
             let mut changes = vec![CatalogChange::PutExport { service: service.clone(), export: assumed }];
             if state.shard(service, cluster.id).is_none() && export.spec.is_ok() {

@@ -1,4 +1,7 @@
-use super::{AddressSelector, TrafficShift, WhatIfAssumption, WhatIfError, WhatIfState, compare};
+use super::{
+    AddressSelector, OnlyCopy, TrafficShift, TransferError, TransferPlan, WhatIfAssumption, WhatIfError,
+    WhatIfState, compare,
+};
 use proptest::prelude::*;
 use sealane_core::compute::{RoutingOwnerChange, ViewComputation};
 use sealane_core::name::ServiceKey;
@@ -41,6 +44,55 @@ fn the_right_to_send_routes_moves_only_if_the_oldest_export_ends() {
     assert_eq!(moves("east", WhatIfAssumption::NotExported(key("shop/cart"))), (vec![moved], None));
     assert_eq!(moves("west", WhatIfAssumption::NotExported(key("shop/cart"))), (vec![], Some(1)));
     assert_eq!(moves("east", WhatIfAssumption::Exported(key("shop/cart"), http())), (vec![], Some(1)));
+}
+
+#[test]
+fn only_an_object_without_an_equal_copy_is_lost() {
+    let mut world = shop();
+    let route = || put("shop/cart", routed(vec![federated("HTTPRoute", "canary", "v1 1")]));
+    let check = |world: &TestFederation| {
+        let mut what_if = WhatIfState::new(&world.state);
+        what_if.assume(&name("east"), &WhatIfAssumption::NotExported(key("shop/cart"))).unwrap();
+        let diff = compare(&world.state, &what_if, usize::MAX);
+        assert_eq!(diff.lost_copies, OnlyCopy::in_cluster(&world.state, world.id("east")));
+        (diff.lost_copies, diff.owner_changes.len())
+    };
+    world.put("east", vec![route()]);
+    let only = OnlyCopy { service: key("shop/cart"), objects: vec!["HTTPRoute shop/canary".to_owned()] };
+    assert_eq!(check(&world), (vec![only], 1));
+    world.put("west", vec![route()]);
+    assert_eq!(check(&world), (vec![], 0));
+}
+
+#[test]
+fn a_required_policy_leaves_out_the_exporters_that_do_not_report_it() {
+    let mut world = shop();
+    let (mut protected, mut requiring) = (http(), http());
+    protected.spec.as_mut().unwrap().protection.enforced_policies.insert("deny".to_owned());
+    requiring.spec.as_mut().unwrap().protection.required_policy = Some("deny".to_owned());
+    world.put("east", vec![put("shop/cart", protected)]);
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.assume(&name("east"), &WhatIfAssumption::Exported(key("shop/cart"), requiring)).unwrap();
+    let [left_out] = &compare(&world.state, &what_if, usize::MAX).unprotected[..] else { panic!("not one") };
+    assert_eq!((left_out.policy.as_str(), &left_out.clusters), ("deny", &[name("west")].into()));
+}
+
+#[test]
+fn a_transfer_selects_what_the_new_owner_exports_and_names_what_it_drops() {
+    let mut world = shop();
+    world.put("east", vec![put("shop/cart", routed(vec![federated("HTTPRoute", "canary", "v1 1")]))]);
+    let plan = |from, to, named: &[&str]| {
+        TransferPlan::new(&world.state, &name(from), &name(to), named.iter().map(|it| key(it)).collect())
+    };
+    let all = plan("east", "west", &[]).unwrap();
+    assert_eq!(all.services, [key("shop/cart")].into());
+    assert_eq!(all.dropped, ["HTTPRoute shop/canary for shop/cart"]);
+    let none = plan("west", "east", &[]).unwrap();
+    assert_eq!((none.services.len(), none.not_exported), (0, 1));
+    assert!(matches!(plan("west", "east", &["shop/till"]), Err(TransferError::NotExported { .. })));
+    assert!(matches!(plan("north", "west", &["shop/cart"]), Err(TransferError::OtherOwner { .. })));
+    assert_eq!(plan("east", "east", &[]), Err(TransferError::SameCluster(name("east"))));
+    assert_eq!(plan("east", "south", &[]), Err(TransferError::NoCluster(name("south"))));
 }
 
 /// A flat network: `east` and `west` export `cart`, only `west` exports `till`, and `north` exports nothing.
