@@ -47,7 +47,10 @@ impl DrainWait<'_> {
             let checks = self.client.rollout(&request).await?.checks;
             let pending = Vec::from_iter(checks.iter().filter(|check| check.state != RolloutState::InForce));
             if !pending.is_empty() {
-                return Ok(Some(name_checks(&pending)));
+                return Ok(Some(format!(
+                    "{}. To go on without a cluster, add --ignore-cluster",
+                    name_checks(&pending)
+                )));
             }
             self.applied = Some(Instant::now());
         }
