@@ -398,9 +398,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let sync_state = discovery.initial_sync();
     background.spawn(discovery.run(probed));
     background.spawn(endpoint_discovery::run(Arc::clone(&context)));
-    background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
-    background.spawn(crate::outbound::cluster_drain::run(Arc::clone(&context)));
-    background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
+    supervise_connections(&args, &context, &mut background);
     background.spawn(export_spans(Arc::clone(&context)));
     if args.probe || args.role == Role::Gateway {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
@@ -417,6 +415,13 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     }
     tracing::info!(role = %args.role.as_str(), inbound = inbound_address.map(tracing::field::display), admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+/// Starts the tasks that end open connections: for revocations, for the drain of a cluster, and for the memory budget.
+fn supervise_connections(args: &Args, context: &Arc<ProxyContext>, background: &mut BackgroundTasks) {
+    background.spawn(revocation::run_revocation(Arc::clone(context), args.revoked_timeout));
+    background.spawn(crate::outbound::cluster_drain::run(Arc::clone(context)));
+    background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
 }
 
 /// Captured DNS queries are forwarded from now on, because they need no identity and no configuration.
