@@ -79,6 +79,23 @@ fn a_drain_keeps_its_share_and_does_not_split_a_database() {
 }
 
 #[test]
+fn only_a_drain_with_gateways_reaches_the_ingress_of_its_own_cluster() {
+    use sealane_core::{command::AdminAction, model::drain::DrainSpec};
+    let mut world = Federation::new(2);
+    for gateways in [true, false] {
+        let spec = DrainSpec { gateways, ..DrainSpec::default() };
+        world.store.admin(AdminAction::Drain { name: name("west"), spec });
+        world.settle();
+        let drained = [(WEST, "west"), (NORTH, "north")].map(|(at, cluster)| {
+            world.agents[at]
+                .config
+                .drains_gateways(&crate::catalog::LocalCluster { cluster: name(cluster), ..own() })
+        });
+        assert_eq!(drained, [gateways, false]);
+    }
+}
+
+#[test]
 fn endpoint_slices_and_older_proxies_follow_only_a_whole_drain() {
     let mut world = Federation::new(2);
     for (keep, service, is_marked) in
