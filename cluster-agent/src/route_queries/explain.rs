@@ -106,9 +106,7 @@ fn notes(model: TrafficModel<'_>, parent: &Target) -> Vec<String> {
     let Some(import) =
         model.config.outbound.get(&parent.service).filter(|_| parent.kind == TargetKind::Import)
     else {
-        return Vec::from_iter(
-            model.local_name_note(&parent.service).filter(|_| parent.kind == TargetKind::Service),
-        );
+        return Vec::from_iter(model.local_name_note(&parent.service));
     };
     let origins =
         model.tables.received_for(&parent.service).into_iter().map(|status| match why_not_applied(&status) {
@@ -117,7 +115,11 @@ fn notes(model: TrafficModel<'_>, parent: &Target) -> Vec<String> {
         });
     let zones = "each caller prefers the endpoints in its own zone, which these shares do not show";
     let drains = super::drain::notes(model, &parent.service);
-    origins.chain(drains).chain((import.traffic == TrafficPolicy::Zone).then(|| zones.to_owned())).collect()
+    origins
+        .chain(drains)
+        .chain((import.traffic == TrafficPolicy::Zone).then(|| zones.to_owned()))
+        .chain(model.local_name_note(&parent.service))
+        .collect()
 }
 
 /// The faults that the policy injects into the requests of the rule with this name.

@@ -196,8 +196,8 @@ impl MergedPort<'_> {
             ClusterGroups::new(cluster_order.as_ref()?, choices, Some(own), &item.import.candidates)
                 .map(Box::new)
         };
-        port.cluster_groups = group(&choices);
         port.choices = choices;
+        port.cluster_groups = group(&port.choices);
         // A remembered pod would outlast a failover or a drain. As for the import, the client's hash picks the pod.
         port.client_affinity = None;
         port.is_merged = true;
