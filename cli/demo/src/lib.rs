@@ -122,6 +122,7 @@ pub async fn steps(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Re
     steps::balancing::per_request(world, console).await?;
     steps::canary::across_clusters(world, console).await?;
     steps::failover::local_first(world, console).await?;
+    steps::drain::and_return(world, console).await?;
     steps::outlier_detection::application_errors(world, console).await?;
     steps::ingress::fails_over(world, console).await?;
     steps::store::leader_killed(world, console).await?;

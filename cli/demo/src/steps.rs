@@ -3,6 +3,7 @@
 pub mod balancing;
 pub mod canary;
 pub mod cross_cluster;
+pub mod drain;
 pub mod enrollment;
 pub mod failover;
 pub mod ingress;

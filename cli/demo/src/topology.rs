@@ -121,7 +121,7 @@ impl DemoEnvironment {
             deploy(&mut self.edge, EDGE_PODS),
             self.east.start_pod(client.meshed().calling("search", 80, SEARCH).calling("cart", 80, CART)),
         )?;
-        // Only the cluster with the oldest export may send routes.
+        // The oldest exporter owns the service's routes.
         self.west.export("shop", "search")?;
         let servers = self.federation.client()?;
         wait::until_true("the servers have west's export of shop/search", PROPAGATION_TIMEOUT, async || {
