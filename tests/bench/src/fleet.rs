@@ -22,6 +22,8 @@ const EXAMPLES: &str = "Examples:
       All phases, with one million endpoints.
   bench fleet --clusters 500 --rate 50 --restarts plain,one-core,released --leader-kill-rate 1000 --recovery-only
       Every recovery figure, with ten million endpoints.
+  bench fleet --clusters 500 --seconds 1 --drain-only
+      The time until all agents have the drain of a cluster.
   taskset -c 0 bench fleet --clusters 500 --services 250 --imports 60 --rate 20 --seconds 5
       A quarter of the endpoints, on one core from the start.
 
@@ -68,9 +70,12 @@ pub(crate) struct FleetArgs {
     /// At the end, kill the leader once more, at this many endpoint changes a second.
     #[arg(long, value_name = "RATE", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     leader_kill_rate: Option<u32>,
-    /// Skip the reads, the backup and the empty server.
+    /// Skip the drain, the reads, the backup and the empty server.
     #[arg(long)]
     recovery_only: bool,
+    /// Measure only the steady state and the drain of a cluster.
+    #[arg(long, conflicts_with_all = ["recovery_only", "restarts", "leader_kill_rate"])]
+    drain_only: bool,
 }
 
 pub(crate) async fn run(args: FleetArgs) -> Result<BenchReport> {

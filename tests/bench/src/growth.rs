@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 const NAMESPACE: &str = "shop";
 /// The address range from which imported services get their IPs. Nothing listens there, because there is no sidecar.
-const ADDRESSES: &str = "240.0.0.0/16";
+pub(crate) const ADDRESSES: &str = "240.0.0.0/16";
 /// The subnet numbers of the clusters `west` and `east`, within the test lab's address block.
 const WEST: u8 = 1;
 const EAST: u8 = 3;

@@ -6,6 +6,7 @@
 mod affinity;
 mod agents;
 mod datapath;
+mod drain;
 mod failover;
 mod fleet;
 mod growth;
@@ -53,6 +54,8 @@ enum BenchCommand {
     Failover(failover::FailoverArgs),
     /// Measure the time from a change of an endpoint in one cluster until it reaches a proxy in another.
     Propagation(propagation::PropagationArgs),
+    /// Measure the time from `sealane cluster drain` until proxies send no new request to the cluster.
+    Drain(drain::DrainArgs),
     /// Measure the server cost of an endpoint flap with many connected agents.
     Agents(agents::AgentsBenchArgs),
     /// Measure a whole fleet: memory, propagation, reads, failover and restarts with up to ten million endpoints.
@@ -113,6 +116,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Store(args) => store::run(args).await,
         BenchCommand::Failover(args) => failover::run(args).await,
         BenchCommand::Propagation(args) => propagation::run(args).await,
+        BenchCommand::Drain(args) => drain::run(args).await,
         BenchCommand::Kubernetes(args) => kubernetes::run(args).await,
         BenchCommand::Size(args) => kubernetes::size::run(args).await,
         BenchCommand::Withdrawal(args) => withdrawal::run(args).await,

@@ -89,14 +89,20 @@ impl<'a> ViewImporter<'a> {
         let held = self.digests.iter().filter(|_| self.resume.is_none());
         let held =
             held.map(|(key, digest)| pb::ItemDigest { key: Some(key.to_wire()), digest: digest.to_vec() });
-        let hello = Some(hello::hello(Some(self.member.federation)));
-        let subscribe = pb::Subscribe { hello, resume: self.resume.clone(), held: held.collect() };
+        let mut hello = hello::hello(Some(self.member.federation));
+        hello.features.push(hello::FEATURE_DRAINS.to_owned());
+        let subscribe =
+            pb::Subscribe { hello: Some(hello), resume: self.resume.clone(), held: held.collect() };
         pb::WatchRequest { kind: Some(Request::Subscribe(subscribe)) }
     }
 
     fn apply(&mut self, delta: &pb::ViewDelta) -> Result<()> {
         for key in &delta.deletes {
-            self.digests.remove(&ViewKey::from_wire(key.clone())?);
+            let key = ViewKey::from_wire(key.clone())?;
+            if let ViewKey::Peer(peer) = &key {
+                self.fleet.tracker().saw_drain(self.number, peer.as_str(), false, Instant::now());
+            }
+            self.digests.remove(&key);
         }
         for bytes in &delta.upserts {
             let key = match types::ViewItem::decode(bytes.clone())?.kind.context("an empty view item")? {
@@ -105,12 +111,9 @@ impl<'a> ViewImporter<'a> {
                     ViewKey::Export(field::required(export.service, "service")?)
                 }
                 view_item::Kind::Peer(peer) => {
-                    self.fleet.tracker().saw_standing(
-                        self.number,
-                        &peer.name,
-                        peer.standing(),
-                        Instant::now(),
-                    );
+                    let (mut tracker, now) = (self.fleet.tracker(), Instant::now());
+                    tracker.saw_standing(self.number, &peer.name, peer.standing(), now);
+                    tracker.saw_drain(self.number, &peer.name, peer.drain.is_some(), now);
                     ViewKey::Peer(peer.name.parse()?)
                 }
             };

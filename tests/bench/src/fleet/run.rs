@@ -4,13 +4,14 @@ mod restart;
 
 use super::FleetArgs;
 use super::agent::{self, AgentVersion, DueChange, FleetContext, FleetSettings};
-use super::topology::{EndpointTemplates, Topology, cluster_name};
+use super::topology::{DRAINED_CLUSTER, EndpointTemplates, Topology, cluster_name};
 use super::tracker::PhaseSamples;
 use crate::agents::cost;
 use crate::agents::member::Registrar;
 use crate::{pages, usage};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_demo::harness::{LocalFederation, LocalLab, inspect, wait};
+use sealane_lab::LEASE_TTL;
 use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -80,6 +81,10 @@ impl FleetRun {
         self.tasks.spawn(agent::generate_changes(self.fleet.clone(), queues));
         let resident = self.steady(Duration::from_secs(args.seconds)).await?;
         if !args.recovery_only {
+            self.drain().await?;
+            if args.drain_only {
+                return Ok(());
+            }
             self.reads().await?;
         }
         let killed = self.kill_leader("leader killed").await?;
@@ -216,6 +221,28 @@ impl FleetRun {
             (resident / self.fleet.topology.total_endpoints()).to_string(),
         );
         Ok(resident)
+    }
+
+    /// Drains a cluster that every view has, and ends the drain.
+    async fn drain(&mut self) -> Result<()> {
+        self.begin("drain");
+        let (cluster, agents) = (cluster_name(DRAINED_CLUSTER), self.fleet.running_agents());
+        let start = Instant::now();
+        self.federation.sealane(&["cluster", "drain", &cluster, "--yes"]).await?;
+        self.record_seconds("drain: the command has exited", start.elapsed());
+        self.wait("all views have the drain", async |run| run.fleet.tracker().drained_in.len() == agents)
+            .await?;
+        let last_arrival = self.fleet.tracker().drained_in.values().max().copied();
+        self.record_seconds("drain: all views have it", last_arrival.unwrap_or(start) - start);
+        self.wait_current().await?;
+        self.record_seconds("drain: all agents are current", start.elapsed());
+        self.federation.sealane(&["cluster", "undrain", &cluster]).await?;
+        self.wait("no view has the drain", async |run| run.fleet.tracker().drained_in.is_empty()).await?;
+        // A lease whose heartbeats were delayed expires only later.
+        sleep(LEASE_TTL).await;
+        self.wait_current().await?;
+        self.end_phase();
+        Ok(())
     }
 
     async fn reads(&mut self) -> Result<()> {

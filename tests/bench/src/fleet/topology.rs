@@ -23,6 +23,8 @@ const POPULAR_SERVICES: usize = SERVICES_PER_NAMESPACE;
 const CHANGES_PER_POPULAR_CHANGE: u64 = 1_000;
 /// One cluster in this many is reported as unreachable.
 const CLUSTERS_PER_UNREACHABLE_CLUSTER: usize = 10;
+/// The cluster that is drained. It exports a popular service, so every view has it.
+pub(super) const DRAINED_CLUSTER: usize = 0;
 const ZONES: [&str; 3] = ["eu-central-1a", "eu-central-1b", "eu-central-1c"];
 
 /// The size and shape of a fleet.

@@ -1,6 +1,6 @@
 //! Follows each change from its start until it is acknowledged and has reached its last importer. The caller passes the time.
 
-use super::topology::cluster_name;
+use super::topology::{DRAINED_CLUSTER, cluster_name};
 use crate::quantile::LatencySamples;
 use sealane_core::name::ServiceKey;
 use sealane_proto::types::v1::Standing;
@@ -23,6 +23,8 @@ pub(super) struct FleetTracker {
     pub(super) synced_views: BTreeSet<usize>,
     /// Set from a cluster's death until all views show it as live again.
     pub(super) dead: Option<DeadCluster>,
+    /// The agents whose view shows the drain, each with the time of its arrival.
+    pub(super) drained_in: HashMap<usize, Instant>,
     pub(super) phase: PhaseSamples,
 }
 
@@ -126,6 +128,15 @@ impl FleetTracker {
             (None, Standing::Suspect) => self.phase.suspect.insert(peer.to_owned()),
             (None, _) => false,
         };
+    }
+
+    /// Records whether an agent's view shows a peer as drained.
+    pub(super) fn saw_drain(&mut self, agent: usize, peer: &str, is_drained: bool, now: Instant) {
+        if is_drained {
+            self.drained_in.entry(agent).or_insert(now);
+        } else if peer == cluster_name(DRAINED_CLUSTER) {
+            self.drained_in.remove(&agent);
+        }
     }
 
     pub(super) fn stream_failed(&mut self, agent: usize, stream: StreamKind, status: &Status) {
