@@ -10,6 +10,7 @@ mod backup;
 mod balancing;
 mod check;
 mod closed_pipe;
+mod cluster_changes;
 mod demo;
 mod dns;
 mod dumpable;

@@ -148,8 +148,14 @@ async fn check_second_exporter(
     )
     .await?;
     east.apply("diversion", &diversion)?;
-    expect(lab, federation, "wait httproute/shop/diversion", 4, &["east rejected - Conflicted: Only west"])
-        .await?;
+    expect(
+        lab,
+        federation,
+        "wait httproute/shop/diversion --timeout 1s",
+        4,
+        &["east rejected - Conflicted: west owns"],
+    )
+    .await?;
     let (_, text) = run(lab, federation, "explain shop/cart --from west --path /").await?;
     ensure!(text.contains("+ HTTPRoute shop/canary") && !text.contains("diversion"), "{text}");
     Ok(())

@@ -2,13 +2,12 @@
 
 mod findings;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use sealane_demo::harness::canary;
-use sealane_demo::harness::{
-    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, manifests, wait,
-};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, manifests};
 use sealane_lab::fixtures::canary::{VERSIONS, export_versions, open_meter, wait_for_status};
-use sealane_lab::{WAIT_TIMEOUT, in_lab};
+use sealane_lab::fixtures::route_commands::expect;
+use sealane_lab::in_lab;
 use std::net::SocketAddr;
 
 /// Starts `east` and `west` in separate networks. `east` has a meshed caller of `shop/cart`, whose address is returned.
@@ -66,13 +65,15 @@ fn a_younger_export_cannot_divert_calls() {
         east.apply("route", &canary::route("cart", ["cart", "cart"], 50, true))?;
         wait_for_status(&east, "reason: Conflicted").await?;
         meter.wait_for_share("west/cart-v2", 100).await?;
-        wait::until_true("sealane status shows the conflict", WAIT_TIMEOUT, async || {
-            let status = federation.sealane(&["status"]).await.unwrap_or_else(|error| format!("{error:#}"));
-            ensure!(status.contains("HTTPRoute shop/cart") && status.contains("oldest"), "{status}");
-            Ok(true)
-        })
+        // `status` waits for a rollout to reach all clusters before it reports copies that differ.
+        expect(
+            lab,
+            &federation,
+            "wait httproute/shop/cart --cluster east --timeout 1s",
+            4,
+            &["Conflicted", "west"],
+        )
         .await
-        .map(drop)
     });
 }
 

@@ -17,6 +17,7 @@ mod older_releases;
 mod packages;
 mod pages;
 mod peers;
+mod released_drain;
 mod resolver;
 mod routes;
 mod sessions;

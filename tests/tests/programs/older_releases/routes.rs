@@ -1,22 +1,15 @@
 //! Tests a route that travels with the servers and agents of the second release, which do not know routes.
 
+use crate::released_drain::replace_server;
 use anyhow::{Context, Result, ensure};
 use sealane_core::command::COMMAND_VERSION;
-use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, wait};
+use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalPodSpec, wait};
 use sealane_demo::topology::DemoEnvironment;
 use sealane_lab::fixtures::route_commands::{canary, deploy, expect};
 use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 
 const WAIT: &str = "wait httproute/shop/canary";
-
-/// Stops the server, and starts the version of `lab` on its directory.
-async fn replace_server(federation: &mut LocalFederation, lab: &LocalLab) -> Result<()> {
-    federation.servers[0].process.take().context("no server runs")?.terminate().await?;
-    *federation = LocalFederation::stopped(lab, 1);
-    federation.start(0).await?;
-    federation.leader().await.map(drop)
-}
 
 /// Checks that a new export of `west` reaches the agent of `east`, and that calls to `shop/cart` succeed.
 async fn check_sync(west: &LabCluster, east: &LabCluster, service: &str) -> Result<()> {
