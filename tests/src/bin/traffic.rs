@@ -2,9 +2,11 @@
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+use sealane_lab::tiered_app::{HttpTier, NextTier, serve_database};
 use sealane_tests::traffic::{TrafficRequest, healthy, repeat, serve};
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::net::TcpListener;
 
 /// Sends or answers requests in tests. The client commands send requests in a loop, and print the numbers of successes and
 /// failures.
@@ -31,6 +33,33 @@ enum Command {
         /// The address to listen on.
         #[arg(long)]
         listen: SocketAddr,
+    },
+    /// Serve one HTTP path, and call the next tier for each request.
+    Tier {
+        /// The address to listen on.
+        #[arg(long)]
+        listen: SocketAddr,
+        /// The name to respond with, as CLUSTER/SERVICE.
+        #[arg(long)]
+        name: String,
+        /// The path to serve. All others get 404.
+        #[arg(long, default_value = "/")]
+        path: String,
+        /// The HTTP service to call, as HOST:PORT.
+        #[arg(long)]
+        service: Option<String>,
+        /// The database to query, as HOST:PORT.
+        #[arg(long, conflicts_with = "service")]
+        database: Option<String>,
+    },
+    /// Answer each line of a connection with a name.
+    Database {
+        /// The address to listen on.
+        #[arg(long)]
+        listen: SocketAddr,
+        /// The name to respond with, as CLUSTER/SERVICE.
+        #[arg(long)]
+        name: String,
     },
     /// Open a new connection for every request.
     Call {
@@ -63,6 +92,11 @@ async fn main() -> Result<()> {
     match Cli::parse().command {
         Command::Serve { listen, text } => serve(listen, text).await,
         Command::Healthy { listen } => healthy(listen).await,
+        Command::Tier { listen, name, path, service, database } => {
+            let next = service.map(NextTier::Service).or(database.map(NextTier::Database));
+            HttpTier { name, path, next }.serve(TcpListener::bind(listen).await?).await
+        }
+        Command::Database { listen, name } => serve_database(name, TcpListener::bind(listen).await?).await,
         Command::Call { target, expected, every_ms } => {
             repeat(TrafficRequest::Call { target, expected }, Duration::from_millis(every_ms)).await
         }

@@ -5,6 +5,8 @@
 mod egress;
 #[path = "guides/flagger.rs"]
 mod flagger;
+#[path = "guides/game_day.rs"]
+mod game_day;
 #[path = "guides/gateway.rs"]
 pub(crate) mod gateway;
 #[path = "guides/load.rs"]
