@@ -65,7 +65,9 @@ pub struct RouteTables {
     rate_limited: MultiMap<Namespace, Target>,
 }
 
-pub(crate) fn import_target(service: &ServiceKey) -> Target {
+/// A service's import, as the parent of routes.
+#[must_use]
+pub fn import_target(service: &ServiceKey) -> Target {
     Target { kind: TargetKind::Import, service: service.clone() }
 }
 

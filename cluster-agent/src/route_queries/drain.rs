@@ -16,6 +16,7 @@ use sealane_api::routes::RuleShares;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::name_list;
 use sealane_route::drain::DrainedCluster;
+use sealane_route::object::{Target, TargetKind};
 use sealane_route::redact::ConfigSharing;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,19 +79,38 @@ impl<'a> DrainComparison<'a> {
 
     fn plan(&self, service: &ServiceKey) -> Option<ImportDrain> {
         let (TrafficModel { config, cluster, .. }, (tables, drains)) = (self.present, &self.with);
-        config.plan_drain(cluster, config.outbound.get(service)?, drains, tables)
+        let outbound = config.outbound.get(service)?;
+        match self.is_unexported_local_name(service) {
+            true => config.plan_local_name_drain(cluster, outbound, drains, tables),
+            false => config.plan_drain(cluster, outbound, drains, tables),
+        }
+    }
+
+    /// Whether this cluster is the drained one, and its pods serve the import only under their local name.
+    fn is_unexported_local_name(&self, service: &ServiceKey) -> bool {
+        let TrafficModel { config, cluster, index, .. } = self.present;
+        cluster == self.drained
+            && index.uses_clusterset_name(service)
+            && config
+                .outbound
+                .get(service)
+                .is_some_and(|outbound| !outbound.import.clusters.contains(cluster))
     }
 
     /// Whether the drained cluster can get calls to this import.
     fn concerns(&self, service: &ServiceKey) -> bool {
         self.present.config.outbound.get(service).is_some_and(|outbound| {
             outbound.import.clusters.contains(self.drained)
+                || self.is_unexported_local_name(service)
                 || self.present.tables.routing_for(&import_target(service), None).is_some()
         })
     }
 
     fn effect(&self, service: &ServiceKey) -> ImportEffect {
-        let (parent, plan) = (import_target(service), self.plan(service).unwrap_or_default());
+        let kind =
+            if self.is_unexported_local_name(service) { TargetKind::Service } else { TargetKind::Import };
+        let (parent, plan) =
+            (Target { kind, service: service.clone() }, self.plan(service).unwrap_or_default());
         let [before, after] = [&self.without, &self.with].map(|(tables, drains)| TrafficModel {
             tables,
             drains,
@@ -127,7 +147,10 @@ impl<'a> DrainComparison<'a> {
             rule.backends.iter().filter(|it| it.used_clusters().any(|name| name == self.drained.as_str()));
         let entries = used.filter_map(|backend| backend.target.as_ref()).map(|target| {
             let obstacle = || {
-                let plan = self.plan(&target.service.parse().ok()?).filter(|_| !target.local)?;
+                let key = ServiceKey::parse(&target.service).ok()?;
+                let plan = self
+                    .plan(&key)
+                    .filter(|_| !target.local || self.present.index.uses_clusterset_name(&key))?;
                 plan.obstacles.get(&(self.drained.clone(), target.port?)).copied()
             };
             let service = service.to_string();
@@ -211,7 +234,69 @@ pub(super) fn notes(model: TrafficModel<'_>, service: &ServiceKey) -> Vec<String
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_agent_model::index::ClusterIndex;
+    use sealane_agent_model::proxy_config::SharedProxyConfig;
+    use sealane_agent_model::proxy_config::testing::{
+        ConfigTestState, gateway_candidate, held, import, name, peer,
+    };
     use sealane_api::routes::{BackendShare, ClusterShare};
+    use sealane_core::diagnostics::open_connections::{OpenConnectionKey, OpenCounts};
+    use sealane_core::diagnostics::summary::ConnectionSide;
+    use sealane_core::identity::SpiffeId;
+    use sealane_core::model::service::Tier;
+    use sealane_core::view::{CandidateRoute, ViewItem};
+
+    fn exported(service: &str, clusters: &[&str]) -> ViewItem {
+        let candidate = |cluster: &&str| {
+            let mut candidate = gateway_candidate(cluster, Tier::Remote);
+            let CandidateRoute::Gateway { identities, .. } = &mut candidate.path else { unreachable!() };
+            identities.insert(SpiffeId::parse(&format!("spiffe://{cluster}.fed/ns/shop/sa/cart")).unwrap());
+            candidate
+        };
+        ViewItem::Import(import(service, clusters.iter().map(candidate).collect()))
+    }
+
+    #[test]
+    fn a_shared_service_moves_and_a_sole_exporter_keeps_its_calls() {
+        let imports =
+            [("shop/cart", &["north", "west"][..]), ("shop/pay", &["west"]), ("shop/tax", &["north"])];
+        let items = imports.map(|(service, clusters)| exported(service, clusters)).into_iter();
+        let view = held(1, items.chain(["north", "west"].map(peer)).collect());
+        let config = ConfigTestState::new(view, Default::default()).build(&SharedProxyConfig::default());
+        let (east, west, index) = (name("east"), name("west"), ClusterIndex::default());
+        let model = TrafficModel {
+            cluster: &east,
+            config: &config,
+            index: &index,
+            tables: &config.routes,
+            ejections: &[],
+            sharing: ConfigSharing::Details,
+            outages: &[],
+            drains: &config.drains,
+        };
+        let callers = DrainCallers::new(&BTreeMap::new(), true);
+        for (keep_percent, unmoved) in [(0, vec![]), (10, vec![StayReason::NoSidecar])] {
+            let answer = DrainComparison::new(model, &west, keep_percent).preview(&callers, None);
+            assert_eq!(answer.moved, [(BTreeSet::from(["north".to_owned()]), vec!["shop/cart".to_owned()])]);
+            let staying = Vec::from_iter(answer.staying.iter().map(|it| (it.service.as_str(), it.reason)));
+            assert_eq!(staying, [("shop/pay", StayReason::NoOtherExporter)]);
+            assert_eq!(Vec::from_iter(answer.unmoved.iter().map(|it| it.reason)), unmoved);
+        }
+        let gauges = ["shop/cart", "shop/pay", "shop/unexported"].map(|service| {
+            let key = OpenConnectionKey {
+                service: name(service),
+                side: ConnectionSide::Calling,
+                cluster: west.clone(),
+            };
+            (1, key, OpenCounts { open: 2, recent_requests: 5 })
+        });
+        let traffic =
+            DrainComparison::new(model, &west, 0).remaining_traffic(&callers, &BTreeMap::new(), &gauges);
+        let rows =
+            traffic.sent.iter().map(|it| (it.service.as_str(), it.requests, it.open_connections, it.stays));
+        let expected = [("shop/cart", 5, 2, None), ("shop/pay", 5, 2, Some(StayReason::NoOtherExporter))];
+        assert_eq!(Vec::from_iter(rows), expected);
+    }
 
     fn rule(shares: &[(&str, f64)]) -> RuleShares {
         let backend = |&(cluster, percent): &(&str, f64)| BackendShare {
