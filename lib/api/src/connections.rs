@@ -87,14 +87,6 @@ impl UnreportedReason {
 }
 
 impl Connections {
-    /// The open connections to a cluster; `None` if no row has any, and the cluster's own report is incomplete.
-    #[must_use]
-    pub fn open_to(&self, cluster: &str) -> Option<u64> {
-        let rows = self.rows.iter().filter(|row| row.to_cluster == cluster);
-        let open = rows.fold(0, |sum: u64, row| sum.saturating_add(row.open));
-        (open > 0 || self.unreported.iter().all(|unreported| unreported.cluster != cluster)).then_some(open)
-    }
-
     /// One sentence for each reason why connections may be missing.
     #[must_use]
     pub fn gaps(&self) -> Vec<String> {

@@ -10,6 +10,7 @@ pub(crate) mod drain;
 pub(crate) mod imports;
 pub(crate) mod ingress;
 pub(crate) mod local;
+pub(crate) mod port_changes;
 pub(crate) mod request_balancer;
 pub(crate) mod routing;
 

@@ -4,8 +4,8 @@
 //! kept share or as a last resort, and stay. A pooled HTTP connection first leaves its pool, so that only long-lived streams break.
 
 use super::call::client_draw;
-use crate::config::snapshot::imports::ImportTable;
-use crate::config::snapshot::{DrawPurpose, ImportPort, OutboundPort};
+use crate::config::snapshot::port_changes::{PortChanges, PortOwners};
+use crate::config::snapshot::{DrawPurpose, OutboundPort};
 use crate::connections::{ConnectionRegistry, PolicyKind, RoutedConnection};
 use crate::context::ProxyContext;
 use sealane_balance::PortHealth;
@@ -13,8 +13,8 @@ use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
 use sealane_route::drain::{DrainedCluster, percentile};
 use sealane_trust::clock;
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -23,22 +23,64 @@ pub(crate) const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// A longer delay is cut to this, so that it fits into an `Instant`.
 const MAX_DELAY: Duration = Duration::from_secs(365 * 86_400);
 
+/// Identifies a port by the address of its health state, which all its views and versions share.
+type PortId = usize;
+
 /// The drain of one cluster, as one port follows it.
 #[derive(Debug)]
 struct FollowedDrain {
-    port: ImportPort,
+    port: PortId,
     cluster: ClusterName,
     drain: DrainedCluster,
 }
 
-fn drain_of(port: &OutboundPort, cluster: &ClusterName) -> Option<DrainedCluster> {
-    port.drain.as_ref()?.plan.clusters.get(cluster).copied()
-}
+/// The drains with `--close-after` that each port follows. The weak pointer keeps the port's id from being reused.
+#[derive(Debug, Default)]
+struct ClosingDrains(BTreeMap<PortId, (Weak<PortHealth>, BTreeMap<ClusterName, DrainedCluster>)>);
 
-impl FollowedDrain {
-    fn is_in_force(&self, imports: &ImportTable) -> bool {
-        let port = imports.get(&self.port.service).and_then(|import| import.ports.get(&self.port.port));
-        port.and_then(|port| drain_of(port, &self.cluster)) == Some(self.drain)
+impl ClosingDrains {
+    fn is_in_force(&self, followed: &FollowedDrain) -> bool {
+        self.0
+            .get(&followed.port)
+            .is_some_and(|(_, drains)| drains.get(&followed.cluster) == Some(&followed.drain))
+    }
+
+    /// Stores the drains of a port. Returns whether they have changed, and adds the new ones to `new`.
+    fn set(&mut self, port: &OutboundPort, new: &mut Vec<FollowedDrain>) -> bool {
+        let id = Arc::as_ptr(&port.health).addr();
+        let all = port.drain.iter().flat_map(|views| &views.plan.clusters);
+        let closing = all.filter(|(_, drain)| drain.close_after_ms.is_some());
+        let drains: BTreeMap<_, _> = closing.map(|(cluster, drain)| (cluster.clone(), *drain)).collect();
+        let old = self.0.remove(&id).map(|(_, old)| old).unwrap_or_default();
+        let begun = drains.iter().filter(|(cluster, drain)| old.get(*cluster) != Some(*drain));
+        new.extend(begun.map(|(cluster, &drain)| FollowedDrain {
+            port: id,
+            cluster: cluster.clone(),
+            drain,
+        }));
+        let has_changed = old != drains;
+        if !drains.is_empty() {
+            self.0.insert(id, (Arc::downgrade(&port.health), drains));
+        }
+        has_changed
+    }
+
+    /// Returns the drains that ports have begun to follow; `None` if no drain has changed.
+    fn update(&mut self, changes: &PortChanges) -> Option<Vec<FollowedDrain>> {
+        // An import that was built at its first use has followed its drains from the start.
+        for port in changes.old.iter().filter(|port| port.drain.is_some()) {
+            if !self.0.contains_key(&Arc::as_ptr(&port.health).addr()) {
+                self.set(port, &mut Vec::new());
+            }
+        }
+        let (mut new, mut has_changed) = (Vec::new(), false);
+        for port in &changes.new {
+            has_changed |= self.set(port, &mut new);
+        }
+        if has_changed {
+            self.0.retain(|_, (health, _)| health.strong_count() > 0);
+        }
+        has_changed.then_some(new)
     }
 }
 
@@ -61,6 +103,7 @@ struct PendingClose {
 
 #[derive(Debug, Default)]
 struct CloseSchedule {
+    drains: ClosingDrains,
     /// By time and sequence number. It has at most one entry for each open connection and drain in force at its last update.
     pending: BTreeMap<(Instant, u64), PendingClose>,
     last_number: u64,
@@ -75,35 +118,18 @@ impl CloseSchedule {
     }
 
     /// Schedules the connections of the ports that have begun to follow a drain, and forgets the drains that have ended.
-    fn update(&mut self, connections: &ConnectionRegistry, before: &ImportTable, imports: &ImportTable) {
-        let mut new: HashMap<*const PortHealth, Vec<Arc<FollowedDrain>>> = HashMap::new();
-        let mut has_changed = false;
-        for [old, import] in imports.changed_since(before) {
-            for (number, port) in &import.ports {
-                let [old, plan] = [old.ports.get(number), Some(port)]
-                    .map(|port| Some(&port?.drain.as_ref()?.plan.clusters));
-                has_changed |= old != plan;
-                for (cluster, &drain) in plan.into_iter().flatten() {
-                    if drain.close_after_ms.is_some() && old.and_then(|old| old.get(cluster)) != Some(&drain)
-                    {
-                        let import_port = ImportPort { service: import.service.clone(), port: *number };
-                        let followed = FollowedDrain { port: import_port, cluster: cluster.clone(), drain };
-                        new.entry(Arc::as_ptr(&port.health)).or_default().push(Arc::new(followed));
-                    }
-                }
-            }
-        }
-        if has_changed {
-            self.pending.retain(|_, close| close.followed.is_in_force(imports));
-        }
-        if new.is_empty() {
-            return;
+    fn update(&mut self, connections: &ConnectionRegistry, changes: &PortChanges) {
+        let Some(begun) = self.drains.update(changes) else { return };
+        self.pending.retain(|_, close| self.drains.is_in_force(&close.followed));
+        let mut new: BTreeMap<PortId, Vec<Arc<FollowedDrain>>> = BTreeMap::new();
+        for followed in begun {
+            new.entry(followed.port).or_default().push(Arc::new(followed));
         }
         let (now, wall_clock) = (Instant::now(), clock::now());
         // A connection that is still connecting has no cluster yet, so its cluster is checked when it is due.
         for (number, routed, connection) in connections.routed() {
             let hash = routed.affinity_hash.unwrap_or(sealane_balance::hash::mix(self.seed ^ number));
-            for followed in new.get(&routed.port.as_ptr()).into_iter().flatten() {
+            for followed in new.get(&routed.port.as_ptr().addr()).into_iter().flatten() {
                 if let Some(delay) = close_delay(followed.drain, hash, wall_clock) {
                     let (connection, followed) = (connection.clone(), Arc::clone(followed));
                     self.insert(now + delay, PendingClose { connection, followed, is_retired: false });
@@ -112,12 +138,12 @@ impl CloseSchedule {
         }
     }
 
-    fn close_due(&mut self, connections: &ConnectionRegistry, imports: &ImportTable) {
+    fn close_due(&mut self, connections: &ConnectionRegistry) {
         let now = Instant::now();
         while let Some(due) = self.pending.first_entry().filter(|first| first.key().0 <= now) {
             let close = due.remove();
             let PendingClose { connection, followed, is_retired } = &close;
-            if !connection.is_open_to(&followed.cluster) || !followed.is_in_force(imports) {
+            if !connection.is_open_to(&followed.cluster) {
                 continue;
             }
             if connection.is_pooled() && !is_retired {
@@ -133,7 +159,7 @@ impl CloseSchedule {
 /// Forever closes the connections that drains move. It follows the drains that begin after this call.
 pub(crate) fn run(context: Arc<ProxyContext>) -> impl Future<Output = ()> {
     let mut changes = context.connections.watch(PolicyKind::Access);
-    let mut imports = context.current.load().outbound.clone();
+    let mut ports = PortOwners::of(&context.current.load());
     async move {
         let mut schedule = CloseSchedule { seed: rand::random(), ..CloseSchedule::default() };
         loop {
@@ -142,9 +168,9 @@ pub(crate) fn run(context: Arc<ProxyContext>) -> impl Future<Output = ()> {
                 () = changes.changed() => {}
                 () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             }
-            let before = std::mem::replace(&mut imports, context.current.load().outbound.clone());
-            schedule.update(&context.connections, &before, &imports);
-            schedule.close_due(&context.connections, &imports);
+            let before = std::mem::replace(&mut ports, PortOwners::of(&context.current.load()));
+            schedule.update(&context.connections, &ports.changes_since(&before));
+            schedule.close_due(&context.connections);
         }
     }
 }

@@ -5,7 +5,6 @@
 use super::OutboundConfig;
 use bytes::Bytes;
 use imbl::OrdMap;
-use imbl::ordmap::DiffItem;
 use sealane_core::name::ServiceKey;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -25,13 +24,6 @@ pub(in crate::config) struct ImportEntry {
     pub(in crate::config) built: OnceLock<Arc<OutboundConfig>>,
 }
 
-impl PartialEq for ImportEntry {
-    /// Every change of an import replaces its entry.
-    fn eq(&self, other: &Self) -> bool {
-        std::ptr::eq(self, other)
-    }
-}
-
 /// The imported services.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct ImportTable {
@@ -48,17 +40,6 @@ impl ImportTable {
             let (builder, encoded) = (self.builder.as_ref()?, entry.encoded.as_ref()?);
             Some(entry.built.get_or_init(|| Arc::new(builder.build(encoded))))
         })
-    }
-
-    /// The old and the new state of the imports that were in use in `before`, and have changed since. It builds none.
-    pub(crate) fn changed_since(&self, before: &Self) -> Vec<[Arc<OutboundConfig>; 2]> {
-        let changed = before.entries.diff(&self.entries).filter_map(|item| match item {
-            DiffItem::Update { old: (_, old), new: (_, new) } => {
-                Some([Arc::clone(old.built.get()?), Arc::clone(new.built.get()?)])
-            }
-            DiffItem::Add(..) | DiffItem::Remove(..) => None,
-        });
-        changed.collect()
     }
 
     pub(crate) fn contains_key(&self, service: &ServiceKey) -> bool {

@@ -1,0 +1,89 @@
+//! Finds the outbound ports that differ between two snapshots. The cost depends on the size of the change, and no import is built.
+
+use super::imports::ImportEntry;
+use super::ingress::IngressBackend;
+use super::local::LocalDestination;
+use super::{ConfigSnapshot, OutboundPort};
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use sealane_core::name::ServiceKey;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Every change replaces these entries of a snapshot, so they are equal only to themselves.
+macro_rules! equal_by_address {
+    ($($entry:ty),*) => {$(
+        impl PartialEq for $entry {
+            fn eq(&self, other: &Self) -> bool {
+                std::ptr::eq(self, other)
+            }
+        }
+    )*};
+}
+equal_by_address!(ImportEntry, LocalDestination, IngressBackend);
+
+/// The parts of a snapshot whose ports can lead to other clusters: imports, and the local Services that are merged with them.
+#[derive(Debug)]
+pub(crate) struct PortOwners {
+    imports: OrdMap<ServiceKey, Arc<ImportEntry>>,
+    local: OrdMap<IpAddr, Arc<LocalDestination>>,
+    ingress: OrdMap<ServiceKey, Arc<IngressBackend>>,
+}
+
+/// The ports of the changed entries, with the local backends of their routes.
+#[derive(Debug, Default)]
+pub(crate) struct PortChanges {
+    pub(crate) old: Vec<Arc<OutboundPort>>,
+    pub(crate) new: Vec<Arc<OutboundPort>>,
+}
+
+type Ports = BTreeMap<u16, Arc<OutboundPort>>;
+
+fn with_backends(ports: &Ports) -> impl Iterator<Item = Arc<OutboundPort>> {
+    // All ports of a service share its local backends.
+    let routing = ports.values().find_map(|port| port.routing.as_ref());
+    let backends = routing.into_iter().flat_map(|routing| routing.service.local_backends.values());
+    ports.values().chain(backends.map(|(port, _)| port)).cloned()
+}
+
+impl PortChanges {
+    fn add<K: Ord + Clone, V: PartialEq>(
+        &mut self,
+        before: &OrdMap<K, Arc<V>>,
+        now: &OrdMap<K, Arc<V>>,
+        ports: impl Fn(&V) -> Option<&Ports>,
+    ) {
+        for item in before.diff(now) {
+            let (old, new) = match item {
+                DiffItem::Add(_, new) => (None, new),
+                DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), new),
+                DiffItem::Remove(..) => continue,
+            };
+            self.old.extend(old.and_then(|old| ports(old)).into_iter().flat_map(with_backends));
+            self.new.extend(ports(new).into_iter().flat_map(with_backends));
+        }
+    }
+}
+
+impl PortOwners {
+    pub(crate) fn of(snapshot: &ConfigSnapshot) -> Self {
+        PortOwners {
+            imports: snapshot.outbound.entries.clone(),
+            local: snapshot.local.clone(),
+            ingress: snapshot.ingress.as_ref().map(|ingress| ingress.backends.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// The ports that are new or rebuilt since `before`, and their previous versions.
+    pub(crate) fn changes_since(&self, before: &Self) -> PortChanges {
+        let mut changes = PortChanges::default();
+        changes.add(&before.imports, &self.imports, |entry| Some(&entry.built.get()?.ports));
+        changes.add(&before.ingress, &self.ingress, |backend| Some(&backend.ports));
+        changes.add(&before.local, &self.local, |destination| match destination {
+            LocalDestination::Service(service) => Some(&service.ports),
+            _ => None,
+        });
+        changes
+    }
+}
