@@ -188,3 +188,19 @@ async fn a_call_discovers_the_endpoints_of_other_clusters() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn close_after_closes_a_connection_that_was_opened_by_the_local_name() {
+    let mut local = LocalName::start().await;
+    local.set_import(export);
+    tokio::spawn(crate::outbound::cluster_drain::run(Arc::clone(&local.mesh.chain.client.context)));
+    let (mut client, mut own_port) = (local.connect(80).await, local.connect(81).await);
+    let opaque = "\0||";
+    assert_eq!([client.call(opaque).await, own_port.call(opaque).await], ["east", "east"]);
+    local.set_import(|item| {
+        export(item);
+        item.drains = Box::new([(80, super::drains::drain_of("east", 0, Some(Duration::ZERO)))]);
+    });
+    client.expect_closed().await;
+    assert_eq!([local.connect(80).await.call(opaque).await, own_port.call(opaque).await], ["west", "east"]);
+}
