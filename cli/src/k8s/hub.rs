@@ -4,7 +4,7 @@
 
 use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure, ROLLOUT_TIMEOUT, selector};
 use anyhow::{Context, Result, anyhow};
-use sealane_api::{Cluster as Member, Clusters, Problem, Status};
+use sealane_api::{Cluster as Member, Clusters, Problem, Status, WhatIf};
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::print_progress;
@@ -49,6 +49,20 @@ impl ServerAccess<'_> {
             ServerAccess::Kubernetes(hub) => {
                 let output = hub.sealane(&["--output=json", "clusters"].map(str::to_owned), b"").await?;
                 serde_json::from_str(&output).context(OTHER_VERSION_MESSAGE)
+            }
+        }
+    }
+
+    /// Simulates a scenario of `sealane what-if`, with every acknowledged write.
+    pub(crate) async fn what_if(self, scenario: String) -> Result<WhatIf> {
+        match self {
+            ServerAccess::Direct(context) => {
+                StatusClient::new(context.clone()).consistent(true).what_if("", Some(scenario.into())).await
+            }
+            ServerAccess::Kubernetes(hub) => {
+                let args = ["--output=json", "--consistent", "what-if", "--file=-"].map(str::to_owned);
+                serde_json::from_str(&hub.sealane(&args, scenario.as_bytes()).await?)
+                    .context(OTHER_VERSION_MESSAGE)
             }
         }
     }
