@@ -1,6 +1,7 @@
 //! Applies the drains of clusters to an import, for the callers in this cluster. `sealane_route::drain` decides.
 
 use sealane_core::compute::reachability::{ImportDataplane, ReachContext, access};
+use sealane_core::model::endpoint::Locality;
 use sealane_core::model::service::{Port, Protocol, ServiceType, Tier, TrafficPolicy, allows_tcp_failover};
 use sealane_core::name::ClusterName;
 use sealane_core::view::{Candidate, CandidateRoute, Import};
@@ -55,12 +56,19 @@ impl ImportDrain {
         routing: Option<&Routing>,
     ) -> Option<Self> {
         let drain = Some(*inputs.drains.get(inputs.own)?);
-        let own = DrainPlace { cluster: inputs.own, region: None, is_local: true, is_serving: true, drain };
+        let own = DrainPlace {
+            cluster: inputs.own,
+            region: None,
+            is_local: true,
+            is_serving: true,
+            zones: BTreeSet::new(),
+            drain,
+        };
         let routing = routing.map(|routing| Routing {
             ports: routing.ports.clone(),
             policy: routing.policy.as_ref().map(|policy| LocalPods::Preferred.cluster_order(policy)),
         });
-        Some(Self::plan_ports(inputs, import, TrafficPolicy::Local, routing.as_ref(), Some(own)))
+        Some(Self::plan_ports(inputs, import, TrafficPolicy::Local, routing.as_ref(), Some(&own)))
     }
 
     /// `unexported` is a place besides the import's exporters.
@@ -69,14 +77,14 @@ impl ImportDrain {
         import: &Import,
         traffic: TrafficPolicy,
         routing: Option<&Routing>,
-        unexported: Option<DrainPlace<'_>>,
+        unexported: Option<&DrainPlace<'_>>,
     ) -> Self {
         let policy = routing.and_then(|routing| routing.policy.as_ref()).map(|policy| &policy.spec);
         let context = ReachContext::of(import, ImportDataplane::KubeProxy, inputs.has_gateways);
         let mut drain = ImportDrain::default();
         for port in &import.ports {
             let mut places = places(inputs, import, port, &context);
-            places.extend(unexported);
+            places.extend(unexported.cloned());
             let restriction = DrainObstacle::restriction(
                 policy,
                 is_http(port, routing),
@@ -129,11 +137,15 @@ fn is_http(port: &Port, routing: Option<&Routing>) -> bool {
             || (port.is_http() && !has_routes))
 }
 
-/// The region of a candidate.
-pub(crate) fn region_of(candidate: &Candidate) -> Option<&str> {
+fn locality_of(candidate: &Candidate) -> &Locality {
     let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) =
         &candidate.path;
-    Some(locality.region.as_ref()?.as_str())
+    locality
+}
+
+/// The region of a candidate.
+pub(crate) fn region_of(candidate: &Candidate) -> Option<&str> {
+    Some(locality_of(candidate).region.as_ref()?.as_str())
 }
 
 /// The clusters that have a candidate for a port.
@@ -155,12 +167,17 @@ fn places<'a>(
             region: region_of(candidate),
             is_local: cluster == inputs.own,
             is_serving: false,
+            zones: BTreeSet::new(),
             drain: inputs.drains.get(cluster).copied(),
         });
         let access = access(import, candidate, context);
-        place.is_serving |= !candidate.draining
+        let is_serving = !candidate.draining
             && candidate.tier != Tier::Avoided
             && (access.with_sidecar.is_ok() || access.without_sidecar.is_ok());
+        place.is_serving |= is_serving;
+        place
+            .zones
+            .extend(Some(locality_of(candidate)).filter(|locality| is_serving && locality.zone.is_some()));
     }
     places.into_values().collect()
 }

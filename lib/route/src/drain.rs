@@ -6,6 +6,7 @@
 use crate::policy::TrafficPolicySpec;
 use crate::priority::EndpointPlace;
 use sealane_core::model::drain::Drain;
+use sealane_core::model::endpoint::Locality;
 use sealane_core::model::service::{FailoverPriority, Tier, TrafficPolicy};
 use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
@@ -89,7 +90,7 @@ impl DrainObstacle {
 }
 
 /// An exporting cluster, as the callers of one cluster see it on one port.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct DrainPlace<'a> {
     /// The cluster.
     pub cluster: &'a ClusterName,
@@ -99,6 +100,8 @@ pub struct DrainPlace<'a> {
     pub is_local: bool,
     /// Whether it has a ready endpoint that they can reach.
     pub is_serving: bool,
+    /// The zones of those endpoints, or of the gateways in front of them.
+    pub zones: BTreeSet<&'a Locality>,
     /// Its drain.
     pub drain: Option<DrainedCluster>,
 }
@@ -108,7 +111,7 @@ impl DrainPlace<'_> {
         self.drain.map_or(100, |drain| drain.keep_percent)
     }
 
-    /// Its priority, and whether its weight is 0.
+    /// Its priority regardless of zones, and whether its weight is 0.
     fn position(&self, policy: Option<&TrafficPolicySpec>, traffic: TrafficPolicy) -> (u16, bool) {
         let DrainPlace { cluster, region, is_local, .. } = *self;
         let Some(policy) = policy.filter(|policy| policy.orders_clusters()) else {
@@ -116,6 +119,11 @@ impl DrainPlace<'_> {
         };
         let group = policy.group_of(EndpointPlace { cluster: cluster.as_str(), region, is_local });
         (group.priority, group.weight == Some(0))
+    }
+
+    /// Whether each of its zones also has one of `others`. Then no caller that prefers its own zone ranks them all lower.
+    fn shares_all_zones_with(&self, others: &[&DrainPlace<'_>]) -> bool {
+        self.zones.iter().all(|zone| others.iter().any(|other| other.zones.contains(*zone)))
     }
 }
 
@@ -138,6 +146,8 @@ impl PortDrain {
         restriction: Option<DrainObstacle>,
     ) -> (PortDrain, BTreeMap<ClusterName, DrainObstacle>) {
         let (mut plan, mut obstacles) = (PortDrain::default(), BTreeMap::new());
+        let prefers_zone =
+            traffic == TrafficPolicy::Zone && !policy.is_some_and(TrafficPolicySpec::orders_clusters);
         for place in places {
             let Some(drain) = place.drain.filter(|drain| drain.keep_percent < 100) else { continue };
             let (priority, _) = place.position(policy, traffic);
@@ -145,12 +155,18 @@ impl PortDrain {
                 (_, true) => Some(DrainObstacle::ZeroWeight),
                 (lower, false) => restriction.filter(|_| lower > priority),
             };
-            let others =
-                places.iter().filter(|other| other.is_serving && other.keep_percent() > drain.keep_percent);
+            let others: Vec<_> = places
+                .iter()
+                .filter(|other| other.is_serving && other.keep_percent() > drain.keep_percent)
+                .collect();
+            // A cluster in another zone is not excluded, because the callers in that zone prefer it.
+            let zone_obstacle = restriction.filter(|_| prefers_zone && !place.shares_all_zones_with(&others));
             // `None` as soon as one of them may get the calls.
             match others
+                .into_iter()
                 .map(exclusion)
                 .try_fold(DrainObstacle::NoOtherExporter, |worst, why| Some(worst.max(why?)))
+                .or(zone_obstacle)
             {
                 Some(obstacle) => drop(obstacles.insert(place.cluster.clone(), obstacle)),
                 None => {
@@ -208,6 +224,7 @@ mod tests {
             region: None,
             is_local: text == "west",
             is_serving: !text.starts_with('!'),
+            zones: BTreeSet::new(),
             drain: (keep_percent < 100).then(|| DrainedCluster { keep_percent, ..DrainedCluster::default() }),
         });
         let policy: TrafficPolicySpec = serde_json::from_value(spec.clone()).unwrap();
@@ -263,6 +280,36 @@ mod tests {
             priorities(10),
             [FailoverPriority::Draining, FailoverPriority::First, FailoverPriority::Last]
         );
+    }
+
+    #[test]
+    fn restricted_calls_that_prefer_their_zone_move_only_within_it() {
+        use TrafficPolicy::{Spread, Zone};
+        let names = ["west", "east", "north"].map(name);
+        let localities = ["a", "b"].map(|zone| Locality { region: None, zone: Some(zone.parse().unwrap()) });
+        let (a, b, both, unknown) = (&localities[..1], &localities[1..], &localities[..], &localities[..0]);
+        for (zones, traffic, restriction, expected) in [
+            ([a, b, b], Zone, Some(PlainTcp), Some(PlainTcp)),
+            ([a, b, unknown], Zone, Some(FailoverDisabled), Some(FailoverDisabled)),
+            ([both, a, a], Zone, Some(PlainTcp), Some(PlainTcp)),
+            ([both, a, b], Zone, Some(PlainTcp), None),
+            ([a, a, b], Zone, Some(PlainTcp), None),
+            ([unknown, a, b], Zone, Some(PlainTcp), None),
+            ([a, b, b], Zone, None, None),
+            ([a, b, b], Spread, Some(PlainTcp), None),
+        ] {
+            let places = names.iter().zip(zones).map(|(cluster, zones)| DrainPlace {
+                cluster,
+                region: None,
+                is_local: false,
+                is_serving: true,
+                zones: zones.iter().collect(),
+                drain: (*cluster == names[0]).then(DrainedCluster::default),
+            });
+            let (plan, obstacles) = PortDrain::plan(&places.collect::<Vec<_>>(), None, traffic, restriction);
+            assert_eq!(obstacles.get(&names[0]).copied(), expected, "{zones:?}, {traffic}");
+            assert_eq!((plan.clusters.is_empty(), plan.excluded.len()), (expected.is_some(), 0));
+        }
     }
 
     #[test]
