@@ -2,6 +2,7 @@
 //!
 //! When a port begins to follow a drain, its open connections are scheduled once. Later ones went to the drained cluster as the
 //! kept share or as a last resort, and stay. A pooled HTTP connection first leaves its pool, so that only long-lived streams break.
+//! No connection is closed while a route keeps the port's calls at the drained cluster, because its client would only return there.
 
 use super::call::client_draw;
 use crate::config::snapshot::port_changes::{PortChanges, PortOwners};
@@ -84,6 +85,28 @@ impl ClosingDrains {
     }
 }
 
+/// For each port and cluster, the largest share of a rule's calls that is pinned to the cluster, in hundredths of a percent.
+#[derive(Debug)]
+struct PinnedShares(BTreeMap<(PortId, ClusterName), u64>);
+
+impl PinnedShares {
+    fn of(ports: &PortOwners) -> Self {
+        let mut shares = BTreeMap::new();
+        for pinned in ports.pinned_backends() {
+            let key = (Arc::as_ptr(&pinned.port.health).addr(), pinned.cluster.clone());
+            let share: &mut u64 = shares.entry(key).or_default();
+            *share = pinned.basis_points.max(*share);
+        }
+        PinnedShares(shares)
+    }
+
+    /// Whether a rule does not follow the drain. One that does sends at most the kept share to the cluster.
+    fn exceeds_kept_share(&self, followed: &FollowedDrain) -> bool {
+        let share = self.0.get(&(followed.port, followed.cluster.clone()));
+        share.is_some_and(|share| *share > u64::from(followed.drain.keep_percent) * 100)
+    }
+}
+
 /// The time from `now` until a connection closes; `None` if it stays. A proxy that is late still spreads its closes.
 fn close_delay(drain: DrainedCluster, hash: u64, now: Millis) -> Option<Duration> {
     let draw = |purpose| client_draw(Some(hash), purpose);
@@ -107,6 +130,8 @@ struct CloseSchedule {
     /// By time and sequence number. It has at most one entry for each open connection and drain in force at its last update.
     pending: BTreeMap<(Instant, u64), PendingClose>,
     last_number: u64,
+    /// Computed when a close is due, and kept until a port changes.
+    pinned: Option<PinnedShares>,
     /// Makes a connection's draws the same in every drain, so that a smaller `--keep` closes only the difference.
     seed: u64,
 }
@@ -119,6 +144,7 @@ impl CloseSchedule {
 
     /// Schedules the connections of the ports that have begun to follow a drain, and forgets the drains that have ended.
     fn update(&mut self, connections: &ConnectionRegistry, changes: &PortChanges) {
+        self.pinned.take_if(|_| !changes.old.is_empty() || !changes.new.is_empty());
         let Some(begun) = self.drains.update(changes) else { return };
         self.pending.retain(|_, close| self.drains.is_in_force(&close.followed));
         let mut new: BTreeMap<PortId, Vec<Arc<FollowedDrain>>> = BTreeMap::new();
@@ -138,12 +164,14 @@ impl CloseSchedule {
         }
     }
 
-    fn close_due(&mut self, connections: &ConnectionRegistry) {
+    fn close_due(&mut self, connections: &ConnectionRegistry, ports: &PortOwners) {
         let now = Instant::now();
         while let Some(due) = self.pending.first_entry().filter(|first| first.key().0 <= now) {
             let close = due.remove();
             let PendingClose { connection, followed, is_retired } = &close;
-            if !connection.is_open_to(&followed.cluster) {
+            if !connection.is_open_to(&followed.cluster)
+                || self.pinned.get_or_insert_with(|| PinnedShares::of(ports)).exceeds_kept_share(followed)
+            {
                 continue;
             }
             if connection.is_pooled() && !is_retired {
@@ -170,7 +198,7 @@ pub(crate) fn run(context: Arc<ProxyContext>) -> impl Future<Output = ()> {
             }
             let before = std::mem::replace(&mut ports, PortOwners::of(&context.current.load()));
             schedule.update(&context.connections, &ports.changes_since(&before));
-            schedule.close_due(&context.connections);
+            schedule.close_due(&context.connections, &ports);
         }
     }
 }

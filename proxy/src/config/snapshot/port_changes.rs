@@ -6,7 +6,8 @@ use super::local::LocalDestination;
 use super::{ConfigSnapshot, OutboundPort};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_route::table::Backend;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -38,7 +39,23 @@ pub(crate) struct PortChanges {
     pub(crate) new: Vec<Arc<OutboundPort>>,
 }
 
+/// A route's backend that means the endpoints of a port in one cluster.
+#[derive(Debug)]
+pub(crate) struct PinnedBackend<'a> {
+    pub(crate) port: &'a OutboundPort,
+    pub(crate) cluster: &'a ClusterName,
+    /// The share of its rule's calls that is pinned to this cluster, in hundredths of a percent.
+    pub(crate) basis_points: u64,
+}
+
 type Ports = BTreeMap<u16, Arc<OutboundPort>>;
+
+fn service_ports(destination: &LocalDestination) -> Option<&Ports> {
+    match destination {
+        LocalDestination::Service(service) => Some(&service.ports),
+        _ => None,
+    }
+}
 
 fn with_backends(ports: &Ports) -> impl Iterator<Item = Arc<OutboundPort>> {
     // All ports of a service share its local backends.
@@ -80,10 +97,34 @@ impl PortOwners {
         let mut changes = PortChanges::default();
         changes.add(&before.imports, &self.imports, |entry| Some(&entry.built.get()?.ports));
         changes.add(&before.ingress, &self.ingress, |backend| Some(&backend.ports));
-        changes.add(&before.local, &self.local, |destination| match destination {
-            LocalDestination::Service(service) => Some(&service.ports),
-            _ => None,
-        });
+        changes.add(&before.local, &self.local, service_ports);
         changes
+    }
+
+    /// Lists the route backends that are pinned to a cluster. This reads the routes of all ports in use.
+    pub(crate) fn pinned_backends(&self) -> Vec<PinnedBackend<'_>> {
+        let imports = self.imports.values().filter_map(|entry| Some(&entry.built.get()?.ports));
+        let local = self.local.values().filter_map(|destination| service_ports(destination));
+        let ports = imports.chain(local).flat_map(BTreeMap::values);
+        let matchers = ports.filter_map(|port| port.routing.as_ref()?.matcher.as_ref());
+        let mut pinned = Vec::new();
+        for rule in matchers.flat_map(|matcher| &matcher.routes().rules) {
+            let weight_at = |only: Option<&ClusterName>| -> u64 {
+                let backends = rule.backends.iter().filter(|weighted| {
+                    only.is_none() || matches!(&weighted.backend, Backend::Import { cluster, .. } if cluster.as_ref() == only)
+                });
+                backends.map(|weighted| u64::from(weighted.weight)).sum()
+            };
+            for weighted in rule.backends.iter().filter(|weighted| weighted.weight > 0) {
+                if let Backend::Import { service, port, cluster: Some(cluster) } = &weighted.backend
+                    && let Some(port) =
+                        self.imports.get(service).and_then(|entry| entry.built.get()?.ports.get(port))
+                {
+                    let basis_points = weight_at(Some(cluster)) * 10_000 / weight_at(None);
+                    pinned.push(PinnedBackend { port, cluster, basis_points });
+                }
+            }
+        }
+        pinned
     }
 }

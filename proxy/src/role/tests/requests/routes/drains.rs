@@ -190,6 +190,33 @@ async fn close_after_closes_only_the_connections_from_before_a_drain_that_lasts(
 }
 
 #[tokio::test]
+async fn close_after_closes_no_connection_while_a_route_keeps_the_calls_at_the_cluster() {
+    let (mut mesh, candidates, _pod) = east_and_west().await;
+    let pin = |mesh: &mut TestMesh, cluster: &str, drain: Option<PortDrain>| {
+        let mut routing = routing(&[route(ObjectKind::TcpRoute, "{backendRefs: [CART]}")], &[]);
+        routing.table.ports.get_mut(&80).unwrap().rules[0].backends[0].backend =
+            Backend::Import { service: service(), port: 80, cluster: Some(name(cluster)) };
+        let ConfigItem::Outbound(item) = outbound(candidates.clone()) else { panic!("an import") };
+        let (routing, drains) =
+            (Some(Arc::new(routing)), drain.into_iter().map(|drain| (80, drain)).collect());
+        mesh.chain.client.apply(vec![ConfigItem::Outbound(OutboundItem { routing, drains, ..item })]);
+    };
+    pin(&mut mesh, "east", None);
+    tokio::spawn(cluster_drain::run(Arc::clone(&mesh.chain.client.context)));
+    let (mut client, _) = mesh.call_opaque().await;
+    for keep in [0, 1] {
+        pin(&mut mesh, "east", Some(drain_of("east", keep, Some(CLOSE_AFTER))));
+        settle().await;
+        advance(2 * CLOSE_AFTER).await;
+        assert_eq!(client.call(OPAQUE).await, "east", "{keep}");
+    }
+    pin(&mut mesh, "west", Some(drain_of("east", 0, Some(CLOSE_AFTER))));
+    settle().await;
+    advance(2 * CLOSE_AFTER).await;
+    client.expect_closed().await;
+}
+
+#[tokio::test]
 async fn close_after_closes_opaque_and_upgraded_connections_but_lets_a_request_finish() {
     let (mut mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
     tokio::spawn(cluster_drain::run(Arc::clone(&mesh.chain.client.context)));
