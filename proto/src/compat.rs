@@ -21,11 +21,11 @@ pub fn downgrade_view(delta: &mut ViewDelta) {
         let Ok(mut item) = wire::ViewItem::decode(bytes.clone()) else { return true };
         let stays = match &mut item.kind {
             Some(Kind::Import(import)) => {
-                let has_exporters = downgrade_import(import);
-                if !has_exporters {
+                let is_kept = downgrade_import(import);
+                if !is_kept {
                     removed_imports.extend(import.service.clone());
                 }
-                has_exporters
+                is_kept
             }
             Some(Kind::Export(status)) => {
                 status.importers.retain(|name| is_short(name));
@@ -63,8 +63,10 @@ pub fn downgrade_catalog_write(write: &mut Write) {
     }
 }
 
-/// Removes clusters with long names from an import. Returns whether any exporter remains.
+/// Removes clusters with long names from an import. Returns false if that removes its last exporter, so that it must be deleted.
 pub fn downgrade_import(import: &mut wire::Import) -> bool {
+    // An import whose exporters all lack the required policy lists none, and keeps its name and address.
+    let was_empty = import.clusters.is_empty();
     import.clusters.retain(|name| is_short(name));
     import.candidates.retain(|candidate| is_short(&candidate.cluster));
     import.draining.retain(|candidate| is_short(&candidate.cluster));
@@ -75,7 +77,7 @@ pub fn downgrade_import(import: &mut wire::Import) -> bool {
             std::mem::take(&mut import.draining).into_iter().partition(is_gateway);
     }
     import.unreached.retain(|unreached| is_short(&unreached.cluster));
-    !import.clusters.is_empty()
+    was_empty || !import.clusters.is_empty()
 }
 
 /// Whether a version 1 peer accepts this cluster name.
@@ -163,6 +165,15 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(delta, expected);
+    }
+
+    #[test]
+    fn legacy_agent_keeps_an_import_that_lists_no_exporter() {
+        let item = wire::ViewItem { kind: Some(wire::view_item::Kind::Import(import("cart", &[]))) };
+        let sent = ViewDelta { upserts: encoded(&[item]), ..Default::default() };
+        let mut delta = sent.clone();
+        downgrade_view(&mut delta);
+        assert_eq!(delta, sent);
     }
 
     #[test]

@@ -192,8 +192,7 @@ fn remove_long_cluster_names(delta: &mut ProxyDelta) {
     delta.upserts.retain_mut(|item| match &mut item.kind {
         Some(Kind::Outbound(outbound)) => {
             let Some(import) = &mut outbound.import else { return true };
-            // An import whose exporters all lack the required policy keeps its address.
-            let is_kept = import.clusters.is_empty() | downgrade_import(import);
+            let is_kept = downgrade_import(import);
             if !is_kept {
                 removed_imports.extend(import.service.clone());
             }
