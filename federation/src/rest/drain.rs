@@ -11,13 +11,19 @@ use sealane_api as api;
 use sealane_api::agent_routes::{RouteAnswer, RouteQuery};
 use sealane_api::drain_effects::{DrainPreview, DrainProgress, SupposedDrain};
 use sealane_core::command::DRAINS_VERSION;
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::state::{Cluster, State};
 use sealane_federation_observed::{DrainAnswers, drain_importers};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How released agents begin their refusal of a query that they do not know.
-const UNKNOWN_QUERY_TEXT: &str = "the agent does not support this query";
+/// Why an agent has not answered. Only agents that know drains report capabilities in their summary.
+fn unanswered(why: String, summary: Option<&ClusterHealthSummary>) -> AgentError {
+    match summary {
+        Some(summary) if summary.capabilities.is_none() => AgentError::Outdated,
+        _ => AgentError::Unanswered(why),
+    }
+}
 
 /// Asks all replicas of the agents whose callers may use the drained cluster.
 async fn ask<T>(
@@ -29,18 +35,19 @@ async fn ask<T>(
     let query = Arc::new(query);
     let queries = Vec::from_iter(drain_importers(state, drained).map(|cluster| (cluster.id, query.clone())));
     let mut answers = DrainAnswers { answered: BTreeMap::new(), unanswered: BTreeMap::new() };
+    let collected = serving.summaries.collect().await;
+    let summaries: BTreeMap<_, _> = collected.recent_summaries(state).collect();
     for (id, replicas) in ask_agents(serving, queries).await? {
-        let Some(name) = state.clusters.get(&id).map(|cluster| cluster.name.to_string()) else { continue };
+        let Some(name) = state.clusters.get(&id).map(|cluster| &cluster.name) else { continue };
         let why = match replicas.map(|all| all.into_iter().map(content).collect::<Option<Vec<T>>>()) {
             Ok(Some(replicas)) => {
-                answers.answered.insert(name, replicas);
+                answers.answered.insert(name.to_string(), replicas);
                 continue;
             }
-            Ok(None) => AgentError::OtherQuery.to_string(),
-            Err(why) if why.contains(UNKNOWN_QUERY_TEXT) => "its agent is older than 0.5".to_owned(),
-            Err(why) => why,
+            Ok(None) => AgentError::OtherQuery,
+            Err(why) => unanswered(why, summaries.get(name).copied()),
         };
-        answers.unanswered.insert(name, why);
+        answers.unanswered.insert(name.to_string(), why.to_string());
     }
     Ok(answers)
 }
@@ -96,4 +103,21 @@ pub(super) async fn drain_progress(
         outdated_proxies,
         unanswered: answers.unanswered,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_core::diagnostics::capabilities::CapabilityReport;
+
+    #[test]
+    fn an_old_agent_is_recognized_by_its_summary_and_not_by_its_error_text() {
+        let old = ClusterHealthSummary::default();
+        let current = ClusterHealthSummary { capabilities: Some(CapabilityReport::default()), ..old.clone() };
+        assert!(matches!(unanswered("refused".to_owned(), Some(&old)), AgentError::Outdated));
+        let why = "the agent does not support this query";
+        for summary in [Some(&current), None] {
+            assert_eq!(unanswered(why.to_owned(), summary).to_string(), why);
+        }
+    }
 }

@@ -112,6 +112,8 @@ pub(super) enum AgentError {
     Unanswered(String),
     #[error("its agent sent a response to another query")]
     OtherQuery,
+    #[error("its agent is older than 0.5")]
+    Outdated,
     #[error("it has left the federation")]
     NoCluster,
 }
