@@ -53,8 +53,12 @@ pub(super) fn end(draft: &mut StateDraft, name: &ClusterName) -> Result<Reply, R
     if let Some(id) = draft.state.by_name.get(name).copied() {
         set(draft, id, None);
     } else {
-        Arc::make_mut(draft.state.admissions.get_mut(name).ok_or_else(|| unknown_cluster(name))?).drained =
-            false;
+        let admission = draft.state.admissions.get_mut(name).ok_or_else(|| unknown_cluster(name))?;
+        if admission.declared && admission.drained {
+            let rule = format!("{name} has not joined yet: set `drained: false` in its Admission");
+            return Err(Refusal::new(RefusalCode::Invalid, rule));
+        }
+        Arc::make_mut(admission).drained = false;
         draft.dirty.insert(RecordKey::Admission(name.clone()));
     }
     Ok(Reply::Done)

@@ -44,7 +44,8 @@ pub(super) fn add(draft: &mut StateDraft, by: &ServiceAccount, add: &AddCluster)
         None => requested_settings(&draft.state, add)?,
     };
     let was_drained = existing.as_ref().is_some_and(|admission| admission.drained);
-    if let Some(member) = member.filter(|_| !add.declared || add.drained != was_drained) {
+    let has_changed = existing.is_some() && add.drained != was_drained;
+    if let Some(member) = member.filter(|_| !add.declared || has_changed) {
         if add.drained && member.drain.is_none() {
             drain::start(draft, by, &add.name, &drain::of_admission())?;
         } else if !add.drained && add.declared {

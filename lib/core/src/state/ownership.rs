@@ -14,7 +14,7 @@ use crate::name::ServiceKey;
 /// How a service's configuration differs from that of its oldest export. It is deleted with the service's last export.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceOwnership {
-    /// The clusters that rank before the oldest export, in order: owners that have deleted their export, or an administrator's choice.
+    /// The clusters that rank before the oldest export, in order: owners that have had no valid export, or an administrator's choice.
     pub precedence: Vec<ClusterId>,
     /// The objects that the owner does not send, and that equal copies keep in force.
     pub retained: Vec<FederatedObject>,
@@ -168,18 +168,18 @@ impl State {
         }
         let mut precedence =
             self.ownership.get(service).map(|record| record.precedence.clone()).unwrap_or_default();
-        let has_left = before.was_owner && self.shard(service, before.changed).is_none();
+        let has_left = before.was_owner && self.exporter(service, before.changed).is_none();
         if has_left && !precedence.contains(&before.changed) {
             precedence.push(before.changed);
         }
         precedence.retain(|id| self.clusters.contains_key(id));
         let owner = self.owner(service, &precedence);
         let sent = owner.map_or(&[][..], |owner| &owner.spec.routing);
-        if sent.iter().any(|object| !before.objects.iter().any(|(old, _)| old.is_copy_of(object))) {
-            // Another cluster's objects come into force, so the absent owners before it lose their place.
-            let absent =
-                precedence.iter().take_while(|id| owner.is_some_and(|owner| owner.cluster.id != **id));
-            precedence.drain(..absent.count());
+        let is_new = |object| !before.objects.iter().any(|(old, _)| old.is_copy_of(object));
+        if let Some(owner) = owner.filter(|owner| !owner.is_silent() && sent.iter().any(is_new)) {
+            // A live cluster's objects come into force, so the absent owners before it lose their place.
+            let absent = precedence.iter().take_while(|id| **id != owner.cluster.id).count();
+            precedence.drain(..absent);
         }
         let is_named = owner.is_some_and(|owner| owner.spec.protection.required_policy.is_some());
         let requirement =

@@ -82,6 +82,7 @@ fn a_declared_admission_acts_only_when_its_field_changes() {
         kept(world, "green")
     };
     declare(&mut world, true);
+    assert!(matches!(world.admin(AdminAction::Undrain { name: name("green") }), Reply::Refused(_)));
     join(&mut world, "green");
     assert_eq!(kept(&world, "green"), Some(0));
     assert_eq!(declare(&mut world, false), None);
@@ -91,6 +92,8 @@ fn a_declared_admission_acts_only_when_its_field_changes() {
     assert_eq!(declare(&mut world, true), Some(0));
     world.undrain("green");
     assert_eq!(declare(&mut world, true), None);
+    world.state.admissions.clear();
+    assert_eq!(declare(&mut world, true), None, "the Admission was deleted and created again");
 }
 
 #[test]

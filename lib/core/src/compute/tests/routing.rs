@@ -158,8 +158,13 @@ fn only_the_copy_of_a_live_cluster_outlasts_a_deletion() {
 
 #[test]
 fn an_owner_gets_its_place_back_unless_other_objects_came_into_force() {
-    for (of_east, owner) in [(vec![], "west"), (vec![canary()], "west"), (vec![diversion()], "east")] {
-        let mut world = exporters(routed(vec![canary()]), routed(of_east));
+    let cases = [(vec![], "west"), (vec![canary()], "west"), (vec![diversion()], "east")];
+    for ((of_east, owner), is_service_first) in cases.iter().flat_map(|case| [(case, false), (case, true)]) {
+        let mut world = exporters(routed(vec![canary()]), routed(of_east.clone()));
+        if is_service_first {
+            world
+                .put("west", vec![put(CART, Export { spec: Err(InvalidExportReason::NoService), ..http() })]);
+        }
         world.put("west", unexport());
         export_with(&mut world, "west", &[canary()]);
         assert_eq!(status(&world, "west", CART).routing_owner, Some(name(owner)));
@@ -176,6 +181,8 @@ fn only_an_administrator_takes_a_service_from_a_silent_owner() {
     let mut transfer =
         |to| world.admin(AdminAction::TransferOwnership { services: [key(CART)].into(), to: name(to) });
     assert!(matches!([transfer("far"), transfer("east")], [Reply::Refused(_), Reply::Done]));
+    world.put("east", unexport());
+    export_with(&mut world, "east", &[canary()]);
     world.revive("west");
     assert_eq!(received(&world, "edge"), from("east", canary()));
 }

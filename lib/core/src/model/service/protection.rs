@@ -18,7 +18,7 @@ pub struct ExportProtection {
 }
 
 impl ExportProtection {
-    /// The policy without which this export must not serve: the one that its service requires, or else the one that it names itself.
+    /// The policy without which this export must not serve: the one that its service requires, or the one that it names itself. It needs both.
     #[must_use]
     pub fn missing_policy<'a>(&'a self, of_service: Option<&'a str>) -> Option<&'a str> {
         let mut required = of_service.into_iter().chain(self.required_policy.as_deref());
