@@ -126,7 +126,10 @@ impl<'a> ServiceCopies<'a, '_> {
             format!(
                 "{owner} owns the routes and policies of {service}, and does not have {objects}. Only the copy in {clusters} keeps it in force"
             ),
-            format!("to end it, delete it in {clusters} too. To keep it, apply it in {owner}"),
+            format!(
+                "to keep it, apply it in {owner}. To end it, delete it in {clusters} too, or run \
+                 `sealane cluster transfer {owner} {owner} --service {service}`"
+            ),
         );
         Some(Problem { since: Some(since), ..problem })
     }

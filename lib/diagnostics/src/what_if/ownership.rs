@@ -35,14 +35,39 @@ impl OnlyCopy {
         (!objects.is_empty() && !remaining.is_empty()).then(|| OnlyCopy { service: service.clone(), objects })
     }
 
-    /// The objects that only one cluster has, of the services that others export too.
+    /// The objects and required policies that only one cluster has, of the services that others export too.
     #[must_use]
     pub fn in_cluster(state: &State, cluster: ClusterId) -> Vec<Self> {
-        state
-            .services_of(cluster)
-            .filter_map(|service| Self::of(state, service, |id| id == cluster))
-            .collect()
+        // A requirement outlasts the export of the cluster that set it.
+        let services = BTreeSet::from_iter(state.services_of(cluster).chain(state.ownership.keys()));
+        let of_service = |service: &ServiceKey| {
+            let copies =
+                state.exporter(service, cluster).and_then(|_| Self::of(state, service, |id| id == cluster));
+            let objects = copies.into_iter().flat_map(|copies| copies.objects);
+            let objects = Vec::from_iter(objects.chain(only_requirement(state, service, cluster)));
+            (!objects.is_empty()).then(|| OnlyCopy { service: service.clone(), objects })
+        };
+        services.into_iter().filter_map(of_service).collect()
     }
+}
+
+/// The requirement that would end with the removal of `cluster`, while others still export the service.
+fn only_requirement(state: &State, service: &ServiceKey, cluster: ClusterId) -> Option<String> {
+    let (policy, set_by) = state.service_config(service).requirement()?;
+    let is_kept_by_absent = set_by != cluster
+        && state.clusters.contains_key(&set_by)
+        && state.exporter(service, set_by).is_none();
+    let mut others = state.exporters(service).filter(|it| it.cluster.id != cluster).peekable();
+    let is_lost = others.peek().is_some() && !others.any(|it| requires(it, policy));
+    (is_lost && !is_kept_by_absent).then(|| requirement_name(service, policy))
+}
+
+fn requires(exporter: Exporter<'_>, policy: &str) -> bool {
+    exporter.spec.protection.required_policy.as_deref() == Some(policy)
+}
+
+fn requirement_name(service: &ServiceKey, policy: &str) -> String {
+    format!("the requirement of the AccessPolicy {}/{policy}", service.namespace)
 }
 
 /// Why ownership cannot be transferred.
@@ -51,8 +76,10 @@ pub enum TransferError {
     /// A cluster is not a member.
     #[error("there is no cluster {0}: `sealane clusters` lists the members")]
     NoCluster(ClusterName),
-    /// Both clusters are the same.
-    #[error("{0} is both the present and the new owner: name two clusters")]
+    /// Both clusters are the same, and no service is named.
+    #[error(
+        "{0} is both the present and the new owner: name two clusters, or a service whose other copies should end"
+    )]
     SameCluster(ClusterName),
     /// The request names too many services.
     #[error("one transfer may name at most {MAX_TRANSFERRED_SERVICES} services: split the list")]
@@ -103,7 +130,7 @@ impl TransferPlan {
             state.cluster_named(name).map(|it| it.id).ok_or_else(|| TransferError::NoCluster(name.clone()))
         };
         let (old, new) = (id(from)?, id(to)?);
-        if old == new {
+        if old == new && named.is_empty() {
             return Err(TransferError::SameCluster(to.clone()));
         }
         if named.len() > MAX_TRANSFERRED_SERVICES {
@@ -142,8 +169,8 @@ fn dropped(state: &State, service: &ServiceKey, owner: Exporter<'_>) -> Vec<Stri
     let objects = config.objects().filter(|object| owner.copy_of(object).is_none());
     let policy = config
         .required_policy()
-        .filter(|policy| owner.spec.protection.required_policy.as_deref() != Some(*policy))
-        .map(|policy| format!("the requirement of the AccessPolicy {}/{policy}", service.namespace));
+        .filter(|policy| !requires(owner, policy))
+        .map(|policy| requirement_name(service, policy));
     let names = objects.map(|object| object_name(service, object)).chain(policy);
     names.map(|name| format!("{name} for {service}")).collect()
 }

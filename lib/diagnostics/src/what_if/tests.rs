@@ -65,6 +65,19 @@ fn only_an_object_without_an_equal_copy_is_lost() {
 }
 
 #[test]
+fn a_requirement_that_no_other_exporter_has_ends_with_its_cluster() {
+    let (mut world, mut requiring) = (shop(), http());
+    requiring.spec.as_mut().unwrap().protection.required_policy = Some("deny".to_owned());
+    let lost = |world: &TestFederation| OnlyCopy::in_cluster(&world.state, world.id("east"));
+    world.put("east", vec![put("shop/cart", requiring.clone())]);
+    assert_eq!(lost(&world)[0].objects, ["the requirement of the AccessPolicy shop/deny"]);
+    world.put("east", vec![sealane_core::command::CatalogChange::RemoveExport { service: key("shop/cart") }]);
+    assert_eq!(lost(&world).len(), 1);
+    world.put("west", vec![put("shop/cart", requiring)]);
+    assert_eq!(lost(&world), []);
+}
+
+#[test]
 fn a_required_policy_leaves_out_the_exporters_that_do_not_report_it() {
     let mut world = shop();
     let (mut protected, mut requiring) = (http(), http());
@@ -92,6 +105,7 @@ fn a_transfer_selects_what_the_new_owner_exports_and_names_what_it_drops() {
     assert!(matches!(plan("west", "east", &["shop/till"]), Err(TransferError::NotExported { .. })));
     assert!(matches!(plan("north", "west", &["shop/cart"]), Err(TransferError::OtherOwner { .. })));
     assert_eq!(plan("east", "east", &[]), Err(TransferError::SameCluster(name("east"))));
+    assert_eq!(plan("east", "east", &["shop/cart"]).unwrap().services, all.services);
     assert_eq!(plan("east", "south", &[]), Err(TransferError::NoCluster(name("south"))));
 }
 

@@ -77,7 +77,7 @@ fn an_object_that_the_owner_deleted_is_reported_while_a_copy_keeps_it() {
     fixture.problems_after(MINUTE_MS);
     assert_eq!(
         fixture.only(Code::CopiesDiffer).next_step,
-        "to end it, delete it in north too. To keep it, apply it in west"
+        "to keep it, apply it in west. To end it, delete it in north too, or run `sealane cluster transfer west west --service shop/cart`"
     );
 }
 
