@@ -142,7 +142,8 @@ impl<B> Rule<B> {
             / self.backends.iter().map(|other| f64::from(other.weight)).sum::<f64>().max(1.0)
     }
 
-    pub(crate) fn map<T>(&self, resolve: &mut impl FnMut(&B) -> T) -> Rule<T> {
+    /// The same rule with other backends and mirror backends.
+    pub fn map<T>(&self, resolve: &mut impl FnMut(&B) -> T) -> Rule<T> {
         let filters = self.filters.map(resolve);
         let backend = |backend: &WeightedBackend<B>| WeightedBackend {
             backend: resolve(&backend.backend),

@@ -45,16 +45,15 @@ pub(super) fn apply(inputs: &RoutingInputs, parent: &Target, copies: &Copies<'_>
         for rule in &mut routes.rules {
             let name = rule.route.split_once('/').map_or("", |(_, name)| name).to_owned();
             let route = ObjectKey { kind: routes.kind, namespace: parent.service.namespace.clone(), name };
-            RuleFailover {
-                inputs,
-                parent: &parent.service,
-                port: *port,
-                copies,
-                route,
-                policy,
-                follows_drains,
-            }
-            .apply(rule);
+            let (parent, port) = (&parent.service, *port);
+            RuleFailover { inputs, parent, port, copies, route, policy, follows_drains }.apply(rule);
+            // A cluster that lacks the parent's required policy must get no calls. The parent has no endpoint there, so they get 503.
+            *rule = rule.map(&mut |backend| match backend {
+                Backend::Import { cluster: Some(cluster), .. } if !import.exporters.contains_key(cluster) => {
+                    Backend::Import { service: parent.clone(), port, cluster: Some(cluster.clone()) }
+                }
+                other => other.clone(),
+            });
         }
     }
 }
@@ -176,17 +175,17 @@ impl RuleFailover<'_, '_> {
 
     /// Where the rest of a backend goes if the rule has no other backend for it.
     fn last_resort(&self, backend: &Backend, placement: &Placement) -> Backend {
-        let selects_parent =
-            backend.service().is_some_and(|service| service == self.parent || self.is_subset(service));
+        let sent = self.copies.received().and_then(|received| received.sent(&self.route));
+        // Without the subsets, a lost sender's calls go to the parent, as under the agents that suspend its routes.
+        let is_unknown = sent.is_some_and(|sent| sent.parent_subsets.is_empty()) && !placement.is_drained;
+        let own = self.inputs.exports.get(self.parent).into_iter().flat_map(|export| &export.parent_subsets);
+        let mut subsets = own.chain(sent.into_iter().flat_map(|sent| &sent.parent_subsets));
+        let selects_parent = backend.service().is_some_and(|service| {
+            is_unknown || service == self.parent || subsets.any(|name| *name == service.name)
+        });
         match selects_parent && (!placement.is_drained || self.has_capacity(self.parent)) {
             true => Backend::Import { service: self.parent.clone(), port: self.port, cluster: None },
             false => backend.clone(),
         }
-    }
-
-    fn is_subset(&self, backend: &ServiceKey) -> bool {
-        let own = self.inputs.exports.get(self.parent).into_iter().flat_map(|export| &export.parent_subsets);
-        let sent = self.copies.received().and_then(|received| received.sent(&self.route));
-        own.chain(sent.into_iter().flat_map(|sent| &sent.parent_subsets)).any(|name| *name == backend.name)
     }
 }

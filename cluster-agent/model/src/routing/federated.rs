@@ -75,12 +75,10 @@ impl RoutingObjects {
     ) -> Result<Vec<FederatedObject>, ObjectsTooLarge> {
         let parent = import_target(service);
         let objects = self.of_parent(&parent).filter(|o| travels_with(o, &parent) && o.content.is_ok());
-        let is_subset = |backend: &&Target| {
-            backend.kind == TargetKind::Service
-                && self
-                    .service(&backend.service)
-                    .zip(own)
-                    .is_some_and(|(backend, own)| backend.is_subset_of(own))
+        let subset_or_parent = |backend: &Target| {
+            let services = self.service(&backend.service).zip(own);
+            let is_subset = services.is_some_and(|(backend, own)| backend.is_subset_of(own));
+            [service.name.clone()].into_iter().chain(is_subset.then(|| backend.service.name.clone()))
         };
         let encode = |object: &RoutingObject| FederatedObject {
             kind: object.meta.key.kind.as_str().to_owned(),
@@ -90,8 +88,8 @@ impl RoutingObjects {
             spec: object.canonical_spec(),
             summary: summary(object),
             parent_subsets: own_backends(object)
-                .filter(is_subset)
-                .map(|backend| backend.service.name.clone())
+                .filter(|backend| backend.kind == TargetKind::Service)
+                .flat_map(subset_or_parent)
                 .collect(),
         };
         let mut objects: Vec<FederatedObject> = objects.map(encode).collect();

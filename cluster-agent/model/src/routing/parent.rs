@@ -240,14 +240,14 @@ impl<'a> ParentCompiler<'a> {
 
     /// Whether this cluster imports a backend of a federation-wide route. A Service must come from one of the route's senders.
     pub(super) fn is_imported(&self, route: &RoutingObject, backend: &Target) -> bool {
-        self.inputs.imports.get(&backend.service).is_some_and(|import| {
-            backend.kind == TargetKind::Import
-                || self
-                    .copies
-                    .senders(&route.meta.key)
-                    .iter()
-                    .any(|sender| import.exporters.contains_key(*sender))
-        })
+        (backend.kind == TargetKind::Import && self.inputs.imports.contains_key(&backend.service))
+            || self.exporting_sender(route, backend).is_some()
+    }
+
+    /// The first sender of a route that exports its backend.
+    fn exporting_sender(&self, route: &RoutingObject, backend: &Target) -> Option<&ClusterName> {
+        let exporters = &self.inputs.imports.get(&backend.service)?.exporters;
+        self.copies.senders(&route.meta.key).into_iter().find(|sender| exporters.contains_key(*sender))
     }
 
     /// Resolves a backend of a route that another cluster sent.
@@ -266,18 +266,10 @@ impl<'a> ParentCompiler<'a> {
             return self.resolve_import(backend, port, None);
         }
         let senders = exporting_senders(self.inputs, &self.copies, &route.meta.key, &backend.service);
-        match senders.iter().min_by_key(|(_, facts)| facts.availability != Availability::Serving) {
-            Some((sender, _)) => self.resolve_import(backend, port, Some(sender)),
-            // Every sender that has the Service lacks the parent's required policy. The parent has no endpoint there.
-            None => {
-                let is_left_out = |sender: &&ClusterName| {
-                    self.copies.import.is_some_and(|i| !i.exporters.contains_key(*sender))
-                };
-                let cluster = self.copies.senders(&route.meta.key).into_iter().find(is_left_out).cloned();
-                let port = self.ports()?.first().map_or(port, |port| port.port);
-                Ok(Backend::Import { service: self.parent.service.clone(), port, cluster })
-            }
-        }
+        let first = senders.iter().min_by_key(|(_, facts)| facts.availability != Availability::Serving);
+        // If every sender with the Service lacks the parent's required policy, `backend_failover` takes the calls away from it.
+        let sender = first.map(|(sender, _)| *sender).or_else(|| self.exporting_sender(route, backend));
+        self.resolve_import(backend, port, sender)
     }
 
     /// Resolves a backend of one of the cluster's own routes.

@@ -27,6 +27,7 @@ pub struct FederatedObject {
     /// One line for the history, such as `cart-v1 90, cart-v2 10`.
     pub summary: String,
     /// The route's backends of the kind Service that select only pods and ports of the exported service.
+    /// A route with any Service backend also lists that service, so an empty set means that its sender or the servers are too old to tell.
     pub parent_subsets: BTreeSet<ServiceName>,
 }
 

@@ -45,6 +45,25 @@ fn a_backend_that_selects_the_parents_pods_falls_back_to_the_parent() {
 }
 
 #[test]
+fn a_backend_in_a_cluster_without_the_required_policy_counts_as_lost() {
+    for (backend, expected) in [("shop/other", ""), ("shop/v1", "cart@east 100")] {
+        let (mut world, _) = routed(&[WEST, NORTH], &[&format!("Service {backend}")]);
+        world.agents[WEST].set_exported(&[backend], false);
+        world.agents[NORTH].require_missing_policy();
+        assert_eq!(world.shares("east", "shop/cart"), expected, "{backend}");
+    }
+}
+
+#[test]
+fn before_the_version_is_raised_the_parent_takes_the_calls_of_a_lost_backend() {
+    let (mut world, _) = routed(&[WEST], &["Service shop/v1"]);
+    world.command_version = 10;
+    world.settle();
+    world.lose(WEST);
+    assert_eq!(world.shares("east", "shop/cart"), "cart@east 100");
+}
+
+#[test]
 fn the_other_backends_of_the_rule_come_before_the_parent() {
     let (mut world, _) = routed(&[WEST], &["Service shop/v1", "ServiceImport shop/other"]);
     assert_eq!(world.shares("east", "shop/cart"), "other@east 50, v1@west 50");

@@ -96,6 +96,12 @@ impl Agent {
         }
     }
 
+    /// Lets the export of `cart` require a policy that the cluster lacks.
+    pub(super) fn require_missing_policy(&mut self) {
+        let export = ServiceExport { required_policy: Some("deny".to_owned()), ..ServiceExport::default() };
+        self.apply(IndexChange::Put(IndexedObject::Export(key("shop/cart"), export)));
+    }
+
     /// Applies a federation-wide object.
     pub(super) fn put(&mut self, name: &str, spec: &Value) -> ObjectKey {
         let route = object(name, spec, "federation");
@@ -230,6 +236,8 @@ pub(super) struct Federation {
     pub(super) store: TestFederation,
     /// The agents of [`CLUSTERS`].
     pub(super) agents: Vec<Agent>,
+    /// The version to which the agents downgrade their catalogs.
+    pub(super) command_version: u32,
     now: u64,
 }
 
@@ -239,6 +247,7 @@ impl Federation {
         let mut world = Federation {
             store: TestFederation::of(&CLUSTERS),
             agents: CLUSTERS.map(Agent::new).into(),
+            command_version: u32::MAX,
             now: 0,
         };
         for at in 0..exporters {
@@ -261,7 +270,9 @@ impl Federation {
     }
 
     pub(super) fn upload(&mut self, at: usize) {
-        self.store.put(CLUSTERS[at], self.agents[at].catalog_changes());
+        let changes = self.agents[at].catalog_changes().into_iter();
+        self.store
+            .put(CLUSTERS[at], changes.map(|change| change.downgrade_to(self.command_version)).collect());
     }
 
     /// Advances the time by a tick. Every second agent talks to the servers, so changes arrive in different orders.
