@@ -107,6 +107,8 @@ impl<'a> OutboundDispatch<'a> {
         match attempt.record.outcome() {
             Outcome::BrokenResponse if self.selector.discard_attempt_if_drained() => {
                 attempt.record.end = Some(AttemptEnd::Interrupted(Outcome::Cancelled));
+                // The gRPC status of a broken stream is this proxy's own.
+                attempt.record.grpc_status = None;
             }
             outcome => self.selector.end_attempt(outcome),
         }
