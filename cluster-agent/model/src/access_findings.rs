@@ -158,7 +158,7 @@ mod tests {
         for (scope, expected) in [("federation", 1), ("cluster", 0)] {
             let metadata =
                 json!({ "namespace": "shop", "name": "cart", "annotations": { "sealane.dev/scope": scope } });
-            let spec = json!({ "podSelector": { "matchLabels": { "app": "cart" } }, "rules": [] });
+            let spec = json!({ "podSelector": { "matchLabels": { "app": "cart" } }, "rules": [{ "clusters": ["west"] }] });
             let object = || serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap();
             let (key, access) = IndexedPolicy::reduce(object(), &mut Vec::new()).unwrap();
             let (_, egress) = IndexedEgressPolicy::reduce(object(), &mut Vec::new()).unwrap();

@@ -103,7 +103,7 @@ mod tests {
     }
 
     fn selecting(app: &str) -> Value {
-        json!({ "podSelector": { "matchLabels": { "app": app } }, "rules": [] })
+        json!({ "podSelector": { "matchLabels": { "app": app } }, "rules": [{ "clusters": ["west"] }] })
     }
 
     fn with_pod() -> IndexedObject {
@@ -115,10 +115,10 @@ mod tests {
         let mut cluster = Cluster::new();
         cluster.put(with_pod());
         cluster.put_policy("other", &selecting("other"));
-        cluster.put_policy("audited", &json!({ "mode": "Audit", "rules": [] }));
+        cluster.put_policy("audited", &json!({ "mode": "Audit", "rules": [{ "clusters": ["west"] }] }));
         cluster.put_policy("invalid", &json!({ "rules": [{ "identities": [] }] }));
         cluster.put_policy("mtls", &json!({ "mtls": "Strict" }));
-        cluster.put_policy("all", &json!({ "rules": [] }));
+        cluster.put_policy("all", &json!({ "rules": [{ "clusters": ["west"] }] }));
         assert_eq!(cluster.put_policy("required", &selecting("web")), ["all", "required"]);
 
         let unready = crate::index::SliceEndpoint { ready: false, ..endpoint("10.1.0.2", None) };
@@ -135,7 +135,10 @@ mod tests {
         cluster.put(with_pod());
         cluster.put_policy("other", &selecting("other"));
         assert_eq!(cluster.put(slice(Vec::new())), ["required"]);
-        assert_eq!(cluster.put_policy("required", &json!({ "mode": "Audit", "rules": [] })), [""; 0]);
+        assert_eq!(
+            cluster.put_policy("required", &json!({ "mode": "Audit", "rules": [{ "clusters": ["west"] }] })),
+            [""; 0]
+        );
     }
 
     #[test]

@@ -90,7 +90,9 @@ fn an_annotation_of_another_exporter_than_the_owner_becomes_a_warning() {
 fn replacing_the_application_of_a_drained_cluster_raises_no_warning() {
     let mut fixture = north_left_out();
     fixture.world.drain("north", 0);
-    fixture.world.put("north", vec![put_endpoints("shop/cart", Vec::new())]);
+    let no_pods =
+        sealane_core::command::CatalogChange::RetainEndpoints { service: key("shop/cart"), ids: [].into() };
+    fixture.world.put("north", vec![no_pods]);
     assert_eq!(fixture.problems(), []);
     fixture
         .world
