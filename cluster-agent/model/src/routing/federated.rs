@@ -247,17 +247,16 @@ pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> Route
     if let Err(too_large) = inputs.objects.federated(service, None) {
         return local(RouteReason::TooLarge, too_large.message(service));
     }
-    if let Some(Err(refusal)) = export.status.as_ref().map(|status| &status.ready) {
-        return local(
-            RouteReason::NotExported,
-            format!("the export of {service} is not ready: {}", refusal.message),
-        );
-    }
-    match export.status.as_ref().filter(|status| status.routing_owner.is_some()) {
-        Some(_) => {
+    // An export that only lacks its required policy is not ready, but the servers still store its objects.
+    match export.status.as_ref().map(|status| (&status.routing_owner, &status.ready)) {
+        Some((Some(_), _)) => {
             federated(RouteReason::Federated, format!("Is sent to the clusters that import {service}"))
         }
-        None => local(RouteReason::Pending, "the servers have not stored it".to_owned()),
+        Some((None, Err(refusal))) => local(
+            RouteReason::NotExported,
+            format!("the export of {service} is not ready: {}", refusal.message),
+        ),
+        _ => local(RouteReason::Pending, "the servers have not stored it".to_owned()),
     }
 }
 

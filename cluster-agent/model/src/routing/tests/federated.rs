@@ -2,6 +2,7 @@ use super::*;
 use crate::index::NamespacePart;
 use crate::proxy_config::testing::exported;
 use sealane_core::model::routing::MAX_FEDERATED_BYTES;
+use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::view::ExportStatus;
 
 const CART: &str = "ServiceImport shop/cart";
@@ -167,6 +168,27 @@ fn the_condition_says_why_a_route_does_not_travel() {
     status(&mut cluster, "shop/cart", &["west"], Some("west"));
     assert_eq!(cluster.problems(&route), ["Conflicted", "Conflicted"]);
     assert_eq!(cluster.backends(CART, "web"), "");
+}
+
+#[test]
+fn a_missing_required_policy_is_no_finding_about_a_stored_route() {
+    for (code, owner, expected) in
+        [(RefusalCode::Forbidden, Some("east"), &[][..]), (RefusalCode::Invalid, None, &["NotExported"])]
+    {
+        let mut cluster = Cluster::new();
+        cluster.service("shop/cart", "10.96.0.1");
+        cluster.export("shop/cart");
+        cluster.import("shop/cart", &["east", "west"]);
+        let route = cluster.put_object("shop/r", &route_spec(CART, &[CART]), "federation");
+        let ViewItem::Export(status) = exported("shop/cart", &[]) else { unreachable!() };
+        cluster.view(ViewItem::Export(Arc::new(ExportStatus {
+            ready: Err(Refusal::new(code, "not ready")),
+            routing_owner: owner.map(name),
+            ..ExportStatus::clone(&status)
+        })));
+        assert_eq!(cluster.problems(&route), expected);
+        assert_eq!(cluster.common.routes.findings(&route).len(), expected.len());
+    }
 }
 
 #[test]
