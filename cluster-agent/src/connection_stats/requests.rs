@@ -17,7 +17,7 @@ pub(super) struct RequestWindow {
 }
 
 impl RequestWindow {
-    /// Returns whether a service has proxy errors with a new cause.
+    /// Returns whether a service has proxy errors with a cause that is new, or that the recent requests showed as over.
     pub(super) fn record(&mut self, proxy: u64, report: &RequestSummary, now: u64) -> bool {
         if report.ejections.is_empty() {
             self.ejections.remove(&proxy);
@@ -42,7 +42,10 @@ impl RequestWindow {
     }
 
     fn has_proxy_error(&mut self, service: &ServiceKey, cause: ProxyErrorCause, now: u64) -> bool {
-        self.buckets.recent(now).iter().rev().any(|(_, tally)| tally.has_proxy_error(service, cause))
+        let buckets = self.buckets.recent(now).iter().rev();
+        buckets
+            .take_while(|(began, _)| now.saturating_sub(*began) < RECENT_WINDOW_MS)
+            .any(|(_, tally)| tally.has_proxy_error(service, cause))
     }
 
     /// The sum of the buckets that began in the last `period_ms`.
@@ -92,7 +95,30 @@ impl RequestWindow {
 mod tests {
     use super::*;
     use sealane_agent_model::catalog::testing::key;
-    use sealane_core::diagnostics::requests::{EjectedTarget, PodRequests};
+    use sealane_core::diagnostics::requests::{EjectedTarget, PodRequests, ProxyErrorCount, RequestEdge};
+    use sealane_core::diagnostics::summary::ConnectionSide;
+
+    #[test]
+    fn errors_that_resume_after_the_recent_window_are_new() {
+        let edge = RequestEdge {
+            side: ConnectionSide::Calling,
+            service: key(),
+            backend: key(),
+            route: String::new(),
+            workload: String::new(),
+            caller_service: None,
+            peer_cluster: None,
+            peer_workload: String::new(),
+            is_encrypted: true,
+        };
+        let [object, message, request] = <[String; 3]>::default();
+        let cause = ProxyErrorCause::Denied;
+        let error = ProxyErrorCount { edge, cause, object, message, request, count: 1, denial: None };
+        let report = RequestSummary { proxy_errors: vec![error], ..RequestSummary::default() };
+        let mut window = RequestWindow::default();
+        let is_new = [0, 5_000, 30_000, 35_000].map(|now| window.record(1, &report, now));
+        assert_eq!(is_new, [true, false, true, false]);
+    }
 
     #[test]
     fn ejections_are_those_of_the_last_report_of_each_connected_proxy() {
