@@ -18,6 +18,7 @@ mod foreign;
 mod formatting;
 mod gateways;
 mod grace;
+mod identity_grant;
 mod imports;
 mod limit;
 mod manifests;
@@ -297,7 +298,7 @@ codes! {
     NoEndpoints = "no-endpoints",
     /// Clusters export a service differently.
     ExportConflict = "export-conflict",
-    /// An export has no matching Service, or the servers refused it.
+    /// An export has no matching Service, the servers refused it, or it is outside its cluster's identity grant.
     ExportRefused = "export-refused",
     /// The agent cannot use a manifest or an object.
     ManifestInvalid = "manifest-invalid",

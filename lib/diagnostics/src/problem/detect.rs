@@ -11,8 +11,8 @@ use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
     agent_disks, applications, certificates, clusters, config, copies, egress, exports, foreign, gateways,
-    imports, manifests, networks, outdated, refused_clients, refused_failovers, required_policy, root_causes,
-    servers, sidecars, suspended_routes, undeclared_http, unexplained_calls,
+    identity_grant, imports, manifests, networks, outdated, refused_clients, refused_failovers,
+    required_policy, root_causes, servers, sidecars, suspended_routes, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
@@ -41,6 +41,7 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     problems.extend(manifests::find(&context, &mut calls, &mut survey));
     problems.extend(config::find(&context, &mut grace));
     problems.extend(exports::find(&context, &mut calls, survey));
+    problems.extend(identity_grant::refused_exports(&context, &mut calls));
     problems.extend(imports::find(&context, &mut calls));
     problems.extend(unexplained_calls::find(&context, &calls));
     root_causes::absorb(&context, causes, &mut problems);

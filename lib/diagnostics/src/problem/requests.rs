@@ -23,7 +23,7 @@ pub use outside_clients::is_ingress_workload;
 
 use super::calls::FailureIndex;
 use super::context::DiagnosisContext;
-use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use super::{AffectedObject, Code, Problem, ProblemSeverity, identity_grant};
 use finding::Finding;
 use index::RequestIndex;
 use sealane_core::diagnostics::requests::MIRROR_ROUTE;
@@ -32,6 +32,8 @@ use sealane_core::diagnostics::requests::MIRROR_ROUTE;
 pub(super) struct RequestDiagnosis<'a> {
     index: RequestIndex<'a>,
     findings: Vec<Finding<'a>>,
+    /// The connections that an identity grant refuses. They are found first, so that no AccessPolicy is blamed for them.
+    grant_refusals: Vec<Finding<'a>>,
 }
 
 impl<'a> RequestDiagnosis<'a> {
@@ -40,6 +42,10 @@ impl<'a> RequestDiagnosis<'a> {
     pub(super) fn of(context: &mut DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Self {
         let index = RequestIndex::of(context);
         context.traffic_history.record(&index, context.facts.now);
+        let grant_refusals = identity_grant::refused_callers(context, calls)
+            .into_iter()
+            .map(|(caller, problem)| Finding { ungranted: Some(caller), ..problem.into() })
+            .collect();
         let mut findings = Vec::new();
 
         for backend in index.backends.values() {
@@ -49,7 +55,7 @@ impl<'a> RequestDiagnosis<'a> {
             delays::attribute(backend, &mut own);
             findings.extend(own);
         }
-        RequestDiagnosis { index, findings }
+        RequestDiagnosis { index, findings, grant_refusals }
     }
 
     /// Whether an application that refused connections answers again. The end of the failures alone does not show that, because its
@@ -83,9 +89,10 @@ impl<'a> RequestDiagnosis<'a> {
         for known in all.iter_mut().filter(|known| self.has_recovered(&known.problem, calls)) {
             (known.problem.severity, known.is_ongoing) = (ProblemSeverity::Notice, false);
         }
+        all.append(&mut self.grant_refusals);
         let others = all.len();
         for finding in std::mem::take(&mut self.findings) {
-            match all[..others].iter_mut().find(|known| finding.repeats(&known.problem)) {
+            match all[..others].iter_mut().find(|known| finding.repeats(known)) {
                 Some(known) => known.absorb(finding),
                 None => all.push(finding),
             }

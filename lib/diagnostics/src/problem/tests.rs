@@ -9,6 +9,7 @@ mod clusters;
 mod config;
 mod copies;
 mod egress;
+mod identity_grant;
 mod networks;
 mod outdated;
 mod overload;

@@ -2,6 +2,7 @@
 
 use crate::problem::calls::describe_window;
 use crate::problem::formatting::{join_nonempty, list, quote_untrusted};
+use crate::problem::identity_grant::UngrantedNamespace;
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_core::diagnostics::requests::{EdgeEnd, LATENCY_BUCKETS_US, RequestCounts, ResponseStatus};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -64,11 +65,13 @@ pub(super) struct Finding<'a> {
     pub(super) is_ongoing: bool,
     /// The external authorizer that refused or failed the requests. No other dependency can be their cause.
     pub(super) authorizer: Option<&'a ServiceKey>,
+    /// The callers' namespace, if an identity grant is the cause.
+    pub(super) ungranted: Option<UngrantedNamespace>,
 }
 
 impl From<Problem> for Finding<'_> {
     fn from(problem: Problem) -> Self {
-        Finding { problem, symptom: None, failures: 0, is_ongoing: true, authorizer: None }
+        Finding { problem, symptom: None, failures: 0, is_ongoing: true, authorizer: None, ungranted: None }
     }
 }
 
@@ -83,8 +86,11 @@ impl Finding<'_> {
     }
 
     /// Whether a check of connections or of the configuration has found the same cause.
-    pub(super) fn repeats(&self, known: &Problem) -> bool {
-        let own = &self.problem;
+    pub(super) fn repeats(&self, known: &Self) -> bool {
+        if self.ungranted != known.ungranted {
+            return false;
+        }
+        let (own, known) = (&self.problem, &known.problem);
         // Requests that reach no application get no response either.
         let is_unreachable =
             matches!(known.code, Code::SidecarUnreachable | Code::GatewayUnreachable | Code::ClusterGone);

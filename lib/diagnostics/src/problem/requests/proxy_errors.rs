@@ -10,7 +10,8 @@ use super::finding::{
 use super::index::{BackendRequests, IndexedError, sum};
 use crate::problem::calls::FailureIndex;
 use crate::problem::context::DiagnosisContext;
-use crate::problem::formatting::pluralize;
+use crate::problem::formatting::{list, pluralize};
+use crate::problem::identity_grant::UngrantedNamespace;
 use crate::problem::{AffectedObject, Code, Problem, ProblemSeverity};
 use access::AccessReason;
 use sealane_core::diagnostics::requests::{ProxyErrorCause, ProxyErrorCount};
@@ -67,23 +68,34 @@ pub(super) fn find<'a>(
         });
     }
     let mut groups: BTreeMap<_, Vec<&IndexedError<'a>>> = BTreeMap::new();
-    for one in backend.errors.iter().filter(|one| denying.is_empty() || !is_relayed_denial(one.error)) {
-        groups
-            .entry((one.error.cause, &one.error.object, AccessReason::of(one.error)))
-            .or_default()
-            .push(one);
-    }
-    let finding = |mut errors: Vec<&IndexedError<'a>>| {
-        errors.sort_by_key(|one| Reverse((one.is_ongoing, one.error.count)));
-        let mut count = sum(errors.iter().map(|one| one.error.count));
-        if errors.iter().any(|one| one.error.is_denied_connection()) {
-            let relayed = backend.errors.iter().filter(|one| is_relayed_denial(one.error));
-            // One request may try several connections, so the callers' count is the better one.
-            count = relayed.map(|one| one.error.count).reduce(u64::saturating_add).unwrap_or(count);
+    // The callers' reports of the connections that policies denied.
+    let mut relayed = Vec::new();
+    for one in &backend.errors {
+        let is_relayed = is_relayed_denial(one.error);
+        let ends = is_relayed.then(|| one.error.edge.ends(one.reporter));
+        let ungranted = ends.and_then(|ends| UngrantedNamespace::of_caller(context.facts.state, ends));
+        if is_relayed && ungranted.is_none() && !denying.is_empty() {
+            relayed.push(one);
+        } else {
+            let key = (one.error.cause, &one.error.object, AccessReason::of(one.error), ungranted);
+            groups.entry(key).or_default().push(one);
         }
-        ErrorGroup { backend, example: errors.first()?, count, errors: &errors }.finding(context)
-    };
-    groups.into_values().filter_map(finding).collect()
+    }
+    let mut findings = Vec::new();
+    for ((.., ungranted), mut errors) in groups {
+        errors.sort_by_key(|one| Reverse((one.is_ongoing, one.error.count)));
+        let Some(&example) = errors.first() else { continue };
+        // One request may try several connections, so the callers' count is the better one.
+        let is_counted_by_callers =
+            !relayed.is_empty() && errors.iter().any(|one| one.error.is_denied_connection());
+        let counted = if is_counted_by_callers { &relayed } else { &errors };
+        let count = sum(counted.iter().map(|one| one.error.count));
+        let is_ongoing = example.is_ongoing || counted.iter().any(|one| one.is_ongoing);
+        findings.extend(
+            ErrorGroup { backend, errors: &errors, example, count, is_ongoing, ungranted }.finding(context),
+        );
+    }
+    findings
 }
 
 /// An authorizer refuses a request with a client error. Removes the problem about those, if the protected service has one.
@@ -103,6 +115,10 @@ struct ErrorGroup<'a, 'b> {
     /// The most frequent of the ongoing errors, or else of all.
     example: &'b IndexedError<'a>,
     count: u64,
+    /// Whether the errors in `count` continue.
+    is_ongoing: bool,
+    /// The callers' namespace, if an identity grant is the cause.
+    ungranted: Option<UngrantedNamespace>,
 }
 
 impl<'a> ErrorGroup<'a, '_> {
@@ -110,6 +126,15 @@ impl<'a> ErrorGroup<'a, '_> {
         let (service, code, count) = (self.backend.service, code(self.example.error)?, self.count);
         let cluster = unanimous(self.errors.iter().map(|one| one.called_cluster())).flatten();
         let verb = if self.refusal_warning_percent().is_some() { "were refused" } else { "failed" };
+        let (message, next_step) = match &self.ungranted {
+            Some(caller) => {
+                let refusing: BTreeSet<_> =
+                    self.errors.iter().filter_map(|one| one.called_cluster()).collect();
+                let refusing = if refusing.is_empty() { "other clusters".to_owned() } else { list(refusing) };
+                (caller.message(&refusing, &self.requests()), caller.next_step())
+            }
+            None => (self.message(context, cluster), self.next_step()),
+        };
         let problem = Problem {
             code,
             severity: self.severity()?,
@@ -123,8 +148,8 @@ impl<'a> ErrorGroup<'a, '_> {
                 ),
             },
             affected_services: self.errors.iter().map(|one| one.error.edge.service.clone()).collect(),
-            message: self.message(context, cluster),
-            next_step: self.next_step(),
+            message,
+            next_step,
         };
         let authorizer = self.access_reason().and_then(AccessReason::authorizer);
         let kind = match code {
@@ -141,7 +166,14 @@ impl<'a> ErrorGroup<'a, '_> {
             requests: count,
         });
         let failures = if self.refusal_warning_percent().is_some() { 0 } else { count };
-        Some(Finding { symptom, failures, authorizer, ..Finding::counted(problem, self.example.is_ongoing) })
+        let ungranted = self.ungranted.clone();
+        Some(Finding {
+            symptom,
+            failures,
+            authorizer,
+            ungranted,
+            ..Finding::counted(problem, self.is_ongoing)
+        })
     }
 
     fn access_reason(&self) -> Option<AccessReason<'a>> {
