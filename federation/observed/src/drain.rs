@@ -1,16 +1,18 @@
 //! Merges the agents' answers about a drain: its preview, and the traffic that remains.
 
+use crate::preview::CheckedCalls;
 use sealane_api::drain_effects::{
     ClusterDrainEffects, ClusterDrainTraffic, DrainPreview, MovedService, RemainingTraffic, StayReason,
     StayingPort, StayingService, UnmovedCallers,
 };
-use sealane_api::observed_calls::RefusedCall;
+use sealane_api::observed_calls::{Peer, RefusedCall, SeenCall, WorkloadCalls};
 use sealane_core::model::drain::Drain;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, Lease, State};
 use sealane_core::time::Millis;
 use sealane_route::drain::DrainedCluster;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The most entries in each list of a response.
 const MAX_ROWS: usize = 5_000;
@@ -59,13 +61,17 @@ impl DrainAnswers<ClusterDrainEffects> {
         moves
     }
 
-    /// The services whose calls each cluster would get.
+    /// The calls that each cluster would get.
     #[must_use]
-    pub fn destinations(&self) -> BTreeMap<ClusterName, BTreeSet<String>> {
-        let mut destinations = BTreeMap::<ClusterName, BTreeSet<String>>::new();
-        for (service, [_, to]) in self.moves() {
-            for cluster in to.into_iter().filter_map(|name| name.parse().ok()) {
-                destinations.entry(cluster).or_default().insert(service.to_owned());
+    pub fn destinations(&self) -> BTreeMap<ClusterName, MovedCalls> {
+        let mut destinations = BTreeMap::<ClusterName, MovedCalls>::new();
+        for (callers_in, answer) in self.all() {
+            for (to, services) in &answer.moved {
+                let services = Arc::new(BTreeSet::from_iter(services.iter().cloned()));
+                for cluster in to.iter().filter_map(|name| name.parse().ok()) {
+                    let moved = destinations.entry(cluster).or_default();
+                    moved.by_caller.entry(callers_in.to_owned()).or_default().push(Arc::clone(&services));
+                }
             }
         }
         destinations
@@ -122,11 +128,44 @@ impl DrainAnswers<ClusterDrainEffects> {
     }
 }
 
-/// Whether a cluster would refuse a call that it gets only after `services` have moved to it.
-#[must_use]
-pub fn is_moved_call(refusal: &RefusedCall, services: &BTreeSet<String>) -> bool {
-    let service = refusal.destination.rsplit_once(':').map(|(service, _)| service);
-    refusal.failover.is_some() && service.is_some_and(|service| services.contains(service))
+/// The calls that a drain moves to one cluster.
+#[derive(Debug, Default)]
+pub struct MovedCalls {
+    /// The services, by the callers' cluster. All destinations of a set of services share it.
+    by_caller: BTreeMap<String, Vec<Arc<BTreeSet<String>>>>,
+}
+
+impl MovedCalls {
+    /// The namespaces of the services.
+    #[must_use]
+    pub fn namespaces(&self) -> BTreeSet<&str> {
+        let services = self.by_caller.values().flatten().flat_map(|services| services.iter());
+        services.filter_map(|service| Some(service.split_once('/')?.0)).collect()
+    }
+
+    /// The moved calls that `cluster` would refuse, whether or not it has served their callers before.
+    #[must_use]
+    pub fn refusals(&self, checked: &CheckedCalls, cluster: &str, now: Millis) -> Vec<RefusedCall> {
+        checked.refusals_where(cluster, now, |entry, call| self.contains(entry, call))
+    }
+
+    fn contains(&self, entry: &WorkloadCalls, call: &SeenCall) -> bool {
+        let moves = |callers_in: &str, service: &str| {
+            self.by_caller.get(callers_in).into_iter().flatten().any(|services| services.contains(service))
+        };
+        match (&call.peer, &call.failover) {
+            // The former pods of a workload get no calls.
+            (_, None) if !entry.is_present => false,
+            (Peer::Mtls { caller, service: Some(service) }, _) => {
+                caller.cluster.as_deref().is_some_and(|callers_in| moves(callers_in, service))
+            }
+            // A plaintext call names neither its cluster nor its service.
+            (Peer::Plaintext(_), Some(failover)) => {
+                entry.ports.iter().any(|it| it.app_port == call.port && moves(&failover.from, &it.service))
+            }
+            _ => false,
+        }
+    }
 }
 
 impl DrainAnswers<ClusterDrainTraffic> {
@@ -171,6 +210,10 @@ impl DrainAnswers<ClusterDrainTraffic> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_api::access::AccessVerdict;
+    use sealane_api::observed_calls::{
+        CallVerdict, CallVerdicts, Failover, MtlsCaller, Workload, WorkloadKind,
+    };
     use sealane_core::model::drain::DrainSpec;
 
     fn answers<T>(answered: Vec<(&str, Vec<T>)>) -> DrainAnswers<T> {
@@ -211,6 +254,48 @@ mod tests {
         assert_eq!(Vec::from_iter(unmoved), [("east", 2), ("west", 1)]);
         assert!(preview.unanswered.contains_key("north") && !preview.incomplete);
         assert_eq!(answers.destinations().len(), 2);
+    }
+
+    #[test]
+    fn a_refusal_counts_if_the_caller_moves_even_if_the_destination_has_served_it() {
+        let moved = vec![(["north".to_owned()].into(), vec!["shop/cart".to_owned()])];
+        let effects = ClusterDrainEffects { moved, ..ClusterDrainEffects::default() };
+        let destinations = answers(vec![("east", vec![effects])]).destinations();
+        let call = |cluster: &str, account: &str, service: &str, is_predicted: bool| {
+            let identity = format!("spiffe://{cluster}.test/ns/billing/sa/{account}");
+            let caller = MtlsCaller { identity, cluster: Some(cluster.to_owned()) };
+            SeenCall {
+                peer: Peer::Mtls { caller, service: Some(service.to_owned()) },
+                port: 8080,
+                last_ms: 0,
+                failover: is_predicted.then(|| Failover { from: "west".to_owned(), to: "north".to_owned() }),
+            }
+        };
+        let calls = vec![
+            call("east", "predicted", "shop/cart", true),
+            call("east", "served", "shop/cart", false),
+            call("east", "other-service", "shop/tax", true),
+            call("north", "local", "shop/cart", false),
+            call("south", "unmoved", "shop/cart", true),
+        ];
+        let denied =
+            |call| CallVerdict { workload: 0, call, verdict: AccessVerdict::Denied, reason: String::new() };
+        let refused = (0..calls.len()).map(denied).collect();
+        let (namespace, name) = ("shop".to_owned(), "cart".to_owned());
+        let cart = WorkloadCalls {
+            workload: Workload { namespace, name, kind: WorkloadKind::Pods, labels: BTreeMap::new() },
+            is_present: true,
+            is_meshed: true,
+            ports: BTreeSet::new(),
+            enforced_policies: Vec::new(),
+            calls,
+        };
+        let verdicts = CallVerdicts { refused, ..CallVerdicts::default() };
+        let checked = CheckedCalls { workloads: vec![cart], verdicts };
+        let north: ClusterName = "north".parse().unwrap();
+        let refusals = destinations[&north].refusals(&checked, "north", Millis(0));
+        let callers = Vec::from_iter(refusals.iter().map(|it| it.caller.as_str()));
+        assert_eq!(callers, ["east/billing/predicted", "east/billing/served"]);
     }
 
     #[test]

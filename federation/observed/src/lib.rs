@@ -22,7 +22,7 @@ mod suggestion;
 mod tests;
 mod time;
 
-pub use drain::{DrainAnswers, drain_importers, is_moved_call};
+pub use drain::{DrainAnswers, MovedCalls, drain_importers};
 pub use expected::{ExpectedCalls, expected_calls};
 pub use failover::refused_failovers;
 pub use federation_calls::{FederationCalls, mark_truncated};

@@ -5,7 +5,7 @@ use crate::context::ServerContext;
 use crate::rest::ApiErrorResponse;
 use sealane_api::observed_calls::{CallFilter, RefusedCall};
 use sealane_core::name::ClusterName;
-use sealane_federation_observed::is_moved_call;
+use sealane_federation_observed::MovedCalls;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +14,10 @@ const MAX_CHECKED_CLUSTERS: usize = 32;
 /// The most refusals in a response.
 const MAX_REFUSALS: usize = 1_000;
 
-/// The refusals, and warnings about what was not checked. `destinations` has the services whose calls each cluster gets.
+/// The refusals, and warnings about what was not checked. `destinations` has the calls that each cluster gets.
 pub(in crate::rest) async fn refused_after_move(
     serving: &ServerContext,
-    destinations: BTreeMap<ClusterName, BTreeSet<String>>,
+    destinations: BTreeMap<ClusterName, MovedCalls>,
 ) -> Result<(Vec<RefusedCall>, Vec<String>), ApiErrorResponse> {
     let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
     if destinations.is_empty() {
@@ -27,8 +27,8 @@ pub(in crate::rest) async fn refused_after_move(
     if let skipped @ 1.. = destinations.len() - targets.len() {
         warnings.push(format!("the AccessPolicies of {skipped} more clusters were not checked"));
     }
-    let services = destinations.values().flatten();
-    let namespaces = services.filter_map(|it| Some(it.split_once('/')?.0.to_owned())).collect();
+    let checked = destinations.values().take(MAX_CHECKED_CLUSTERS);
+    let namespaces = checked.flat_map(MovedCalls::namespaces).map(str::to_owned).collect();
     let nothing_assumed = targets.iter().map(|name| (name.clone(), Vec::new())).collect();
     let calls =
         collect(serving, CallFilter { namespaces, max_age_ms: None, only_exports: true }, targets).await?;
@@ -38,9 +38,8 @@ pub(in crate::rest) async fn refused_after_move(
     );
     for (cluster, checked) in check(serving, calls, nothing_assumed).await? {
         match (checked, destinations.get(&cluster)) {
-            (Ok(checked), Some(services)) => {
-                let all = checked.refusals(cluster.as_str(), clock::now()).into_iter();
-                refusals.extend(all.filter(|refusal| is_moved_call(refusal, services)));
+            (Ok(checked), Some(moved)) => {
+                refusals.extend(moved.refusals(&checked, cluster.as_str(), clock::now()));
                 let is_partial = checked.verdicts.incomplete;
                 warnings
                     .extend(is_partial.then(|| format!("{cluster} may refuse more callers than are listed")));
