@@ -15,7 +15,8 @@ use sealane_api::observed_calls::MessageBudget;
 use sealane_api::routes::RuleShares;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::name_list;
-use sealane_route::drain::DrainedCluster;
+use sealane_core::view::UnreachableReason;
+use sealane_route::drain::{DrainObstacle, DrainedCluster};
 use sealane_route::object::{Target, TargetKind};
 use sealane_route::redact::ConfigSharing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,11 +135,34 @@ impl<'a> DrainComparison<'a> {
         // Proxies carry only TCP, so the other ports have no shares.
         for ((cluster, port), obstacle) in plan.obstacles {
             if cluster == *self.drained && !ports.contains(&port) {
-                let (service, reason) = (service.to_string(), obstacle.into());
+                let (service, reason) = (service.to_string(), self.stay_reason(service, obstacle));
                 effect.staying.insert(StayingPort { service, port, backend: None, reason });
             }
         }
         effect
+    }
+
+    /// The plan says only that no other cluster can take the calls. If others export the service, this says why they cannot.
+    fn stay_reason(&self, service: &ServiceKey, obstacle: DrainObstacle) -> StayReason {
+        let (config, (_, drains)) = (self.present.config, &self.with);
+        let outbound = config.outbound.get(service).filter(|_| obstacle == DrainObstacle::NoOtherExporter);
+        let Some(import) = outbound.map(|outbound| &outbound.import) else { return obstacle.into() };
+        let unreached = import.unreached.iter().filter(|(cluster, _)| *cluster != self.drained);
+        let unreached = unreached.map(|(_, why)| match why {
+            UnreachableReason::MissingPolicy => StayReason::MissingPolicy,
+            _ => StayReason::OtherExporterUnreachable,
+        });
+        let ready = import.candidates.iter().filter(|it| !it.draining && it.cluster != *self.drained);
+        let ready = ready.map(|it| {
+            if !config.may_serve(&it.cluster, service) {
+                StayReason::OutsideIdentityGrant
+            } else if drains.get(&it.cluster).is_some_and(|drain| drain.keep_percent <= self.keep_percent) {
+                StayReason::OtherExporterDrained
+            } else {
+                StayReason::OtherExporterUnreachable
+            }
+        });
+        unreached.chain(ready).min().unwrap_or(StayReason::NoOtherExporter)
     }
 
     /// The backends that keep a rule's calls at the drained cluster.
@@ -151,16 +175,12 @@ impl<'a> DrainComparison<'a> {
                 let plan = self
                     .plan(&key)
                     .filter(|_| !target.local || self.present.index.uses_clusterset_name(&key))?;
-                plan.obstacles.get(&(self.drained.clone(), target.port?)).copied()
+                let obstacle = plan.obstacles.get(&(self.drained.clone(), target.port?))?;
+                Some(self.stay_reason(&key, *obstacle))
             };
             let service = service.to_string();
             let backend = Some(target.service.clone()).filter(|backend| *backend != service);
-            StayingPort {
-                service,
-                port,
-                backend,
-                reason: obstacle().map_or(StayReason::ServiceBackend, Into::into),
-            }
+            StayingPort { service, port, backend, reason: obstacle().unwrap_or(StayReason::ServiceBackend) }
         });
         let mut entries = Vec::from_iter(entries);
         // In a partial drain, the backends that follow it have a share there too.
@@ -244,7 +264,9 @@ mod tests {
     use sealane_core::diagnostics::summary::ConnectionSide;
     use sealane_core::identity::SpiffeId;
     use sealane_core::model::service::Tier;
+    use sealane_core::state::NamespaceGrant;
     use sealane_core::view::{CandidateRoute, ViewItem};
+    use std::sync::Arc;
 
     fn exported(service: &str, clusters: &[&str]) -> ViewItem {
         let candidate = |cluster: &&str| {
@@ -256,6 +278,55 @@ mod tests {
         ViewItem::Import(import(service, clusters.iter().map(candidate).collect()))
     }
 
+    fn model<'a>(
+        cluster: &'a ClusterName,
+        config: &'a SharedProxyConfig,
+        index: &'a ClusterIndex,
+    ) -> TrafficModel<'a> {
+        TrafficModel {
+            cluster,
+            config,
+            index,
+            tables: &config.routes,
+            ejections: &[],
+            sharing: ConfigSharing::Details,
+            outages: &[],
+            drains: &config.drains,
+        }
+    }
+
+    #[test]
+    fn calls_stay_with_the_true_reason_if_the_other_exporter_cannot_take_them() {
+        let ViewItem::Peer(mut green) = peer("green") else { unreachable!() };
+        Arc::make_mut(&mut green).identities = NamespaceGrant { namespaces: vec!["billing".to_owned()] };
+        let unreached = |service: &str, why| {
+            let ViewItem::Import(mut import) = exported(service, &["west"]) else { unreachable!() };
+            Arc::make_mut(&mut import).unreached.insert(name("green"), why);
+            ViewItem::Import(import)
+        };
+        let items = vec![
+            exported("billing/bill", &["green", "west"]),
+            exported("shop/cart", &["green", "west"]),
+            unreached("shop/pay", UnreachableReason::MissingPolicy),
+            unreached("shop/tax", UnreachableReason::NoGateway),
+            ViewItem::Peer(green),
+            peer("west"),
+        ];
+        let config =
+            ConfigTestState::new(held(1, items), Default::default()).build(&SharedProxyConfig::default());
+        let (east, west, index) = (name("east"), name("west"), ClusterIndex::default());
+        let answer = DrainComparison::new(model(&east, &config, &index), &west, 0)
+            .preview(&DrainCallers::default(), None);
+        assert_eq!(answer.moved, [(BTreeSet::from(["green".to_owned()]), vec!["billing/bill".to_owned()])]);
+        let staying = BTreeSet::from_iter(answer.staying.iter().map(|it| (it.service.as_str(), it.reason)));
+        let expected = [
+            ("shop/cart", StayReason::OutsideIdentityGrant),
+            ("shop/pay", StayReason::MissingPolicy),
+            ("shop/tax", StayReason::OtherExporterUnreachable),
+        ];
+        assert_eq!(staying, expected.into());
+    }
+
     #[test]
     fn a_shared_service_moves_and_a_sole_exporter_keeps_its_calls() {
         let imports =
@@ -264,16 +335,7 @@ mod tests {
         let view = held(1, items.chain(["north", "west"].map(peer)).collect());
         let config = ConfigTestState::new(view, Default::default()).build(&SharedProxyConfig::default());
         let (east, west, index) = (name("east"), name("west"), ClusterIndex::default());
-        let model = TrafficModel {
-            cluster: &east,
-            config: &config,
-            index: &index,
-            tables: &config.routes,
-            ejections: &[],
-            sharing: ConfigSharing::Details,
-            outages: &[],
-            drains: &config.drains,
-        };
+        let model = model(&east, &config, &index);
         let callers = DrainCallers::new(&BTreeMap::new(), true);
         for (keep_percent, unmoved) in [(0, vec![]), (10, vec![StayReason::NoSidecar])] {
             let answer = DrainComparison::new(model, &west, keep_percent).preview(&callers, None);

@@ -21,8 +21,16 @@ pub struct SupposedDrain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StayReason {
-    /// No cluster that is less drained has a ready endpoint that the callers can reach.
+    /// No other cluster has a ready endpoint.
     NoOtherExporter,
+    /// Another exporter lacks the AccessPolicy that the service requires.
+    MissingPolicy,
+    /// The identity grant of another exporter does not cover the service's namespace.
+    OutsideIdentityGrant,
+    /// Another exporter is drained at least as much.
+    OtherExporterDrained,
+    /// The callers cannot reach another exporter's endpoints on this port.
+    OtherExporterUnreachable,
     /// The TrafficPolicy gives all such clusters the weight 0.
     ZeroWeight,
     /// The TrafficPolicy sets `failoverOnErrors: false`.
@@ -63,9 +71,15 @@ impl StayReason {
     pub fn cause(self) -> &'static str {
         match self {
             StayReason::NoOtherExporter => "no other cluster has a ready pod",
+            StayReason::MissingPolicy => "another exporter lacks the AccessPolicy that the service requires",
+            StayReason::OutsideIdentityGrant => {
+                "the identity grant of another exporter does not cover the namespace"
+            }
+            StayReason::OtherExporterDrained => "another exporter is drained too",
+            StayReason::OtherExporterUnreachable => "callers cannot reach another exporter on this port",
             StayReason::ZeroWeight => "the other clusters have the weight 0",
             StayReason::FailoverDisabled => "the TrafficPolicy sets failoverOnErrors: false",
-            StayReason::PlainTcp => "the port is not HTTP, and a move could split a database",
+            StayReason::PlainTcp => "the port is plain TCP, which does not fail over by default",
             StayReason::Headless => "clients of a headless service choose their pods",
             StayReason::ServiceBackend => "a route's backend is a Service in this cluster",
             StayReason::LocalName => "they call the local Service name",
@@ -81,10 +95,21 @@ impl StayReason {
     pub fn remedy(self) -> &'static str {
         match self {
             StayReason::NoOtherExporter => "run and export the service in another cluster",
+            StayReason::MissingPolicy => {
+                "apply that AccessPolicy there. `sealane status` names the cluster and the policy"
+            }
+            StayReason::OutsideIdentityGrant => {
+                "remove that cluster, and add it again with the namespace in --identities. `sealane clusters` shows the grants"
+            }
+            StayReason::OtherExporterDrained => "undrain that cluster",
+            StayReason::OtherExporterUnreachable => {
+                "fix the cause that `sealane explain` shows for its endpoints"
+            }
             StayReason::ZeroWeight => "give another cluster a weight in the TrafficPolicy",
             StayReason::FailoverDisabled => "remove that field, or give another cluster the same priority",
             StayReason::PlainTcp => {
-                "declare the port's appProtocol, or annotate the ServiceExport with sealane.dev/tcp-failover: enabled"
+                "for an HTTP port, set `appProtocol: http` in the Service. For another protocol, annotate the ServiceExports with \
+                 `sealane.dev/tcp-failover: enabled`, but only if clients may use both clusters at the same time"
             }
             StayReason::Headless => "move the clients, or stop the pods",
             StayReason::ServiceBackend => {
