@@ -1,6 +1,7 @@
 //! Adds what only agents know to an explanation: the calling cluster's shares, and the names of pods.
 
 use super::decisions::describe_path;
+use super::identity_grants;
 use super::usage::ServiceUsage;
 use crate::context::ServerContext;
 use crate::rest::callers::CallerEjections;
@@ -46,10 +47,14 @@ pub(super) async fn add(
         .filter_map(|backend| backend.target.as_ref());
     explanation.ejections =
         ejections.rows(&targets.map(|target| target.service.as_str()).chain([service.as_str()]).collect());
+    let state = serving.state();
     if let Some(shares) = &explanation.routing {
         let usage = ServiceUsage::new(&report.service, shares, ejections.all);
-        mark(&mut explanation.decisions, report, &usage, &serving.state());
+        mark(&mut explanation.decisions, report, &usage, &state);
     }
+    identity_grants::mark(&mut explanation.decisions, report, |name| {
+        Some(&state.cluster_named(name)?.identities)
+    });
 }
 
 /// `None` if no proxy balances the service: it is not imported, is headless, or has no TCP port.
@@ -100,9 +105,38 @@ fn mark(decisions: &mut [Decision], report: &ServiceReport, usage: &ServiceUsage
             (found, why) = (EndpointUsage::Used, Some(format!("it gets the share of the backend {backend}")));
         }
         decision.usage = Some(found);
-        if let Some(why) = why {
+        let drain = state.cluster_named(&target.cluster).and_then(|cluster| cluster.drain.as_ref());
+        if let Some(why) =
+            with_drain(why, target.cluster.as_str(), drain.map(|drain| drain.spec.keep_percent))
+        {
             decision.reason =
                 format!("{why}; {}", describe_path(target, report).as_ref().unwrap_or(&decision.reason));
         }
+    }
+}
+
+/// Puts a cluster's drain first in the reason for a usage, because it overrides the default order. `keep_percent` is `None` without one.
+fn with_drain(why: Option<String>, cluster: &str, keep_percent: Option<u8>) -> Option<String> {
+    let drained = match keep_percent {
+        None | Some(100) => return why,
+        Some(0) => format!("{cluster} is drained"),
+        Some(keep) => format!("{cluster} is drained to {keep}%"),
+    };
+    Some(match why {
+        Some(why) => format!("{drained}; {why}"),
+        None => drained,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_replaces_the_default_order_in_a_reason() {
+        assert_eq!(with_drain(None, "west", None), None);
+        assert_eq!(with_drain(None, "west", Some(0)).as_deref(), Some("west is drained"));
+        let both = with_drain(Some("it gets a share".to_owned()), "west", Some(10));
+        assert_eq!(both.as_deref(), Some("west is drained to 10%; it gets a share"));
     }
 }
