@@ -7,10 +7,11 @@ use super::confirmation;
 use super::token::parse_positive_duration;
 use crate::k8s::hub::ServerAccess;
 use anyhow::{Result, ensure};
-use sealane_api::WhatIf;
 use sealane_api::drain_effects::{DrainProgress, SupposedDrain};
+use sealane_api::{Clusters, WhatIf};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
+use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat, print_progress};
 use sealane_client::rest::StatusClient;
 use sealane_core::model::drain::DrainSpec;
@@ -101,7 +102,21 @@ impl DrainArgs {
         }
     }
 
+    fn check_ignored(&self, members: &[&str]) -> Result<(), CommandFailure> {
+        match self.ignore_cluster.iter().find(|name| !members.contains(&name.as_str())) {
+            Some(name) => Err(CommandFailure::NotFound(format!(
+                "nothing was drained, because --ignore-cluster names {name}, which is not a member: `sealane clusters` lists the members"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Also checks the options that only the wait uses, so that it does not fail after the write.
     async fn preview(&self, servers: ServerAccess<'_>) -> Result<WhatIf> {
+        if !self.ignore_cluster.is_empty() {
+            let members = servers.clusters().await?.clusters;
+            self.check_ignored(&Vec::from_iter(members.iter().map(|cluster| cluster.name.as_str())))?;
+        }
         preview::fetch(
             servers,
             &self.name,
@@ -189,6 +204,25 @@ fn started_text(args: &DrainArgs, revision: &str) -> String {
 struct UndrainOutput {
     cluster: String,
     revision: Option<String>,
+    /// `None` if the status API did not answer.
+    was_drained: Option<bool>,
+}
+
+/// Whether a member is drained, or a cluster that has not joined yet would join drained.
+fn is_drained(all: &Clusters, name: &str) -> bool {
+    match all.clusters.iter().find(|cluster| cluster.name == name) {
+        Some(member) => member.drain.is_some(),
+        None => all.added.iter().any(|added| added.name == name && added.drained),
+    }
+}
+
+fn undrain_text(result: &UndrainOutput) -> String {
+    let (name, revision) = (&result.cluster, output::or_dash(result.revision.as_ref()));
+    match result.was_drained {
+        Some(true) => format!("undrained cluster {name} at revision {revision}"),
+        Some(false) => format!("nothing changed: cluster {name} was not drained"),
+        None => format!("ended any drain of cluster {name} at revision {revision}"),
+    }
 }
 
 /// Ends a cluster's drain, if it has one.
@@ -196,19 +230,16 @@ struct UndrainOutput {
 /// # Errors
 /// Fails if there is no such cluster, or the write is refused.
 pub async fn undrain(context: &AdminContext, name: &ClusterName, format: OutputFormat) -> Result<()> {
+    // The read only selects the message, so its failure must not prevent the write.
+    let before = StatusClient::new(context.clone()).consistent(true).clusters().await;
+    let was_drained = before.ok().map(|all| is_drained(&all, name.as_str()));
     let mut client = admin::connect(context)?;
     let request = UndrainClusterRequest { key: admin::idempotency_key()?, name: name.to_string() };
     let reply =
         admin::write(context, async || Ok(client.undrain_cluster(request.clone()).await?.into_inner()))
             .await?;
     let revision = reply.revision.map(|r| format!("{}.{}", r.generation, r.index));
-    output::print(format, &UndrainOutput { cluster: name.to_string(), revision }, |r| {
-        format!(
-            "cluster {} is not drained as of revision {}",
-            r.cluster,
-            output::or_dash(r.revision.as_ref())
-        )
-    })
+    output::print(format, &UndrainOutput { cluster: name.to_string(), revision, was_drained }, undrain_text)
 }
 
 #[cfg(test)]
@@ -238,6 +269,27 @@ mod tests {
             started_text(&args, "1.9")
                 .starts_with("drained cluster west to 10% at revision 1.9. The drain ends in")
         );
+    }
+
+    #[test]
+    fn an_unknown_ignored_cluster_is_refused() {
+        let args = parse("--wait --ignore-cluster north,gren").unwrap();
+        assert!(args.check_ignored(&["gren", "north"]).is_ok());
+        let refused = args.check_ignored(&["green", "north"]);
+        assert!(matches!(refused, Err(CommandFailure::NotFound(why)) if why.contains("names gren")));
+    }
+
+    #[test]
+    fn undrain_says_whether_it_changed_anything() {
+        let text = |was_drained| {
+            undrain_text(&UndrainOutput {
+                cluster: "west".to_owned(),
+                revision: Some("1.29".to_owned()),
+                was_drained,
+            })
+        };
+        assert_eq!(text(Some(true)), "undrained cluster west at revision 1.29");
+        assert_eq!(text(Some(false)), "nothing changed: cluster west was not drained");
     }
 
     #[test]

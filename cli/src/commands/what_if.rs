@@ -53,7 +53,7 @@ pub struct WhatIfArgs {
 /// Shows what would change.
 ///
 /// # Errors
-/// Fails if no server responds, the file is unreadable, an assumed change is invalid, a policy would refuse a connection, or
+/// Fails if no server responds, the file is unreadable, an assumed change is invalid, a policy would refuse a connection or a drained cluster's callers, or
 /// the observed connections are incomplete.
 pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat) -> Result<()> {
     let facts = args.file.as_deref().map(read).transpose()?;
@@ -67,7 +67,15 @@ pub async fn run(client: &StatusClient, args: &WhatIfArgs, format: OutputFormat)
     query.extend(args.since.map(|since| format!("since={}s", since.as_secs())));
     let answer = client.what_if(&query.join("&"), facts).await.map_err(preview::explain_old_servers)?;
     output::print(format, &answer, text)?;
-    Ok(check_preview(&answer.refusals, answer.coverage.as_ref(), args.allow_incomplete)?)
+    Ok(check_answer(args, &answer)?)
+}
+
+fn check_answer(args: &WhatIfArgs, answer: &WhatIf) -> Result<(), CommandFailure> {
+    // `cluster drain` gets its preview from a server's pod with `--file`, and needs the exit code 0 to show the refusals.
+    if args.cluster_drained.is_some() {
+        preview::check_refusals(answer)?;
+    }
+    check_preview(&answer.refusals, answer.coverage.as_ref(), args.allow_incomplete)
 }
 
 /// Missing data must not let a pipeline pass.
@@ -232,6 +240,25 @@ mod tests {
         assert!(check_preview(&[], Some(&incomplete), true).is_ok());
         assert!(check_preview(&[], Some(&CallCoverage::default()), false).is_ok());
         assert!(check_preview(&[], None, false).is_ok());
+    }
+
+    #[test]
+    fn a_drain_that_moves_callers_to_a_refusal_fails() {
+        use crate::args::{Args, Command};
+        let parsed = <Args as clap::Parser>::parse_from(["sealane", "what-if", "--cluster-drained", "west"]);
+        let Command::WhatIf(args) = parsed.command else { panic!("not what-if") };
+        let answer = |verdict: &str| -> WhatIf {
+            let refusal = serde_json::json!({"verdict": verdict, "cluster": "north", "caller": "east/billing/bill",
+                "destination": "shop/cart:8080", "reason": "", "last_seen_age_ms": 0});
+            let drain = sealane_api::drain_effects::DrainPreview {
+                refusals: vec![serde_json::from_value(refusal).unwrap()],
+                ..Default::default()
+            };
+            let answer = serde_json::json!({"revision": "1.9", "age_ms": 0, "leader": 1, "changes": [], "left_out": 0, "drain": drain});
+            serde_json::from_value(answer).unwrap()
+        };
+        assert!(matches!(check_answer(&args, &answer("denied")), Err(CommandFailure::Unhealthy(_))));
+        assert!(check_answer(&args, &answer("conditional")).is_ok());
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(in crate::commands) fn explain_old_servers(error: anyhow::Error) -> anyhow::
     CommandFailure::Refused(message.to_owned()).into()
 }
 
-pub(super) fn check_refusals(answer: &WhatIf) -> Result<(), CommandFailure> {
+pub(in crate::commands) fn check_refusals(answer: &WhatIf) -> Result<(), CommandFailure> {
     let mut refusals = answer.drain.iter().flat_map(|drain| &drain.refusals);
     match refusals.any(|refusal| refusal.verdict == AccessVerdict::Denied) {
         true => Err(CommandFailure::Unhealthy(
