@@ -1482,13 +1482,32 @@ data:
               metadata:
                 type: object
               spec:
-                description: The tokens with which the cluster may join, and the namespaces
-                  that it may export from and import into.
+                description: The tokens with which the cluster may join, its grants, and
+                  whether it is drained.
                 properties:
+                  drained:
+                    description: Whether the cluster is drained, so that calls go to other
+                      exporters. The cluster joins in this state. A member is drained
+                      or undrained when the value changes, so the field does not undo
+                      a later `sealane cluster undrain`.
+                    nullable: true
+                    type: boolean
                   exports:
                     description: Patterns for the namespaces from which the cluster may
                       export services. The default is all but kube-* and sealane-system.
                       A cluster keeps the patterns that were set when it joined.
+                    items:
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  identities:
+                    description: Patterns for the namespaces whose identities other clusters
+                      accept from this cluster. The default is all. A cluster keeps the
+                      patterns that were set when it joined.
                     items:
                       maxLength: 64
                       minLength: 1
@@ -1541,10 +1560,12 @@ data:
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
                 - message: has an unknown field, or a field without a value; its fields
-                    are issuer, jwks, subject, exports, imports, removed
+                    are issuer, jwks, subject, exports, imports, identities, drained,
+                    removed
                   rule: 'size(dyn(self)) == (has(self.issuer) ? 1 : 0) + (has(self.jwks)
                     ? 1 : 0) + (has(self.subject) ? 1 : 0) + (has(self.exports) ? 1 :
-                    0) + (has(self.imports) ? 1 : 0) + (has(self.removed) ? 1 : 0)'
+                    0) + (has(self.imports) ? 1 : 0) + (has(self.identities) ? 1 : 0)
+                    + (has(self.drained) ? 1 : 0) + (has(self.removed) ? 1 : 0)'
                 - message: an update cannot empty spec.exports; list the namespaces, or
                     delete the object and create it again
                   rule: '!has(oldSelf.exports) || size(oldSelf.exports) == 0 || has(self.exports)
@@ -1553,6 +1574,11 @@ data:
                     delete the object and create it again
                   rule: '!has(oldSelf.imports) || size(oldSelf.imports) == 0 || has(self.imports)
                     && size(self.imports) > 0 || has(self.removed) && self.removed'
+                - message: an update cannot empty spec.identities; list the namespaces,
+                    or delete the object and create it again
+                  rule: '!has(oldSelf.identities) || size(oldSelf.identities) == 0 ||
+                    has(self.identities) && size(self.identities) > 0 || has(self.removed)
+                    && self.removed'
                 - message: give an issuer, or its keys as jwks
                   rule: has(self.issuer) || has(self.jwks) || (has(self.removed) && self.removed)
               status:
@@ -3645,7 +3671,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-73cc28c340
+  name: sealane-crds-c6e4991f3e
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
