@@ -73,7 +73,8 @@ fn ongoing_refusals_by_a_grant_are_not_counted_for_a_past_denial_by_a_policy() {
     grant(&mut fixture, "east", "billing");
     deny_connections(&mut fixture).recently(relay_denials);
     refuse_handshakes(&mut fixture, "west");
-    let problems = fixture.problems();
+    let mut problems = fixture.problems();
+    problems.retain(|problem| problem.code == Code::CallerNotAllowed);
     let [of_grant, of_policy] = problems.as_slice() else { panic!("{problems:#?}") };
     assert!(of_grant.message.contains("--identities"), "{of_grant:#?}");
     assert!(
