@@ -33,8 +33,6 @@ pub struct DrainInputs<'a> {
     pub drains: &'a Drains,
     /// Whether a cluster has gateways.
     pub has_gateways: &'a dyn Fn(&ClusterName) -> bool,
-    /// Whether a cluster's identity grant lets it serve the import.
-    pub may_serve: &'a dyn Fn(&ClusterName) -> bool,
 }
 
 impl ImportDrain {
@@ -175,7 +173,6 @@ fn places<'a>(
         let access = access(import, candidate, context);
         let is_serving = !candidate.draining
             && candidate.tier != Tier::Avoided
-            && (inputs.may_serve)(cluster)
             && (access.with_sidecar.is_ok() || access.without_sidecar.is_ok());
         place.is_serving |= is_serving;
         place

@@ -343,14 +343,6 @@ impl SharedProxyConfig {
         self.peers.get(cluster).is_some_and(|peer| !peer.probes.is_empty())
     }
 
-    /// Whether a cluster's identity grant covers a service's namespace. Otherwise proxies refuse its endpoints of that service.
-    #[must_use]
-    pub fn may_serve(&self, cluster: &ClusterName, service: &ServiceKey) -> bool {
-        self.peers
-            .get(cluster)
-            .is_none_or(|peer| peer.identities.is_all() || peer.identities.covers(&service.namespace))
-    }
-
     /// Whether this cluster is drained so that its Gateways fail their health check.
     #[must_use]
     pub fn drains_gateways(&self, own: &LocalCluster) -> bool {
@@ -474,12 +466,7 @@ impl SharedProxyConfig {
         drains: &Drains,
         routes: &RouteTables,
     ) -> Option<ImportDrain> {
-        let inputs = DrainInputs {
-            own,
-            drains,
-            has_gateways: &|cluster| self.has_gateways(cluster),
-            may_serve: &|cluster| self.may_serve(cluster, &outbound.import.service),
-        };
+        let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
         let routing = routes.routing_for(&import_target(&outbound.import.service), None);
         ImportDrain::plan(inputs, &outbound.import, outbound.traffic, routing)
     }
@@ -494,12 +481,7 @@ impl SharedProxyConfig {
         routes: &RouteTables,
     ) -> Option<ImportDrain> {
         outbound.local_pods(own).filter(|pods| *pods == LocalPods::Preferred)?;
-        let inputs = DrainInputs {
-            own,
-            drains,
-            has_gateways: &|cluster| self.has_gateways(cluster),
-            may_serve: &|cluster| self.may_serve(cluster, &outbound.import.service),
-        };
+        let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
         let routing = routes.routing_for(&import_target(&outbound.import.service), None);
         ImportDrain::plan_unexported(inputs, &outbound.import, routing)
     }

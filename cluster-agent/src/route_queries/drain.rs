@@ -150,13 +150,12 @@ impl<'a> DrainComparison<'a> {
         let unreached = import.unreached.iter().filter(|(cluster, _)| *cluster != self.drained);
         let unreached = unreached.map(|(_, why)| match why {
             UnreachableReason::MissingPolicy => StayReason::MissingPolicy,
+            UnreachableReason::OutsideIdentityGrant => StayReason::OutsideIdentityGrant,
             _ => StayReason::OtherExporterUnreachable,
         });
         let ready = import.candidates.iter().filter(|it| !it.draining && it.cluster != *self.drained);
         let ready = ready.map(|it| {
-            if !config.may_serve(&it.cluster, service) {
-                StayReason::OutsideIdentityGrant
-            } else if drains.get(&it.cluster).is_some_and(|drain| drain.keep_percent <= self.keep_percent) {
+            if drains.get(&it.cluster).is_some_and(|drain| drain.keep_percent <= self.keep_percent) {
                 StayReason::OtherExporterDrained
             } else {
                 StayReason::OtherExporterUnreachable
@@ -264,7 +263,6 @@ mod tests {
     use sealane_core::diagnostics::summary::ConnectionSide;
     use sealane_core::identity::SpiffeId;
     use sealane_core::model::service::Tier;
-    use sealane_core::state::NamespaceGrant;
     use sealane_core::view::{CandidateRoute, ViewItem};
     use std::sync::Arc;
 
@@ -297,8 +295,6 @@ mod tests {
 
     #[test]
     fn calls_stay_with_the_true_reason_if_the_other_exporter_cannot_take_them() {
-        let ViewItem::Peer(mut green) = peer("green") else { unreachable!() };
-        Arc::make_mut(&mut green).identities = NamespaceGrant { namespaces: vec!["billing".to_owned()] };
         let unreached = |service: &str, why| {
             let ViewItem::Import(mut import) = exported(service, &["west"]) else { unreachable!() };
             Arc::make_mut(&mut import).unreached.insert(name("green"), why);
@@ -306,10 +302,10 @@ mod tests {
         };
         let items = vec![
             exported("billing/bill", &["green", "west"]),
-            exported("shop/cart", &["green", "west"]),
+            unreached("shop/cart", UnreachableReason::OutsideIdentityGrant),
             unreached("shop/pay", UnreachableReason::MissingPolicy),
             unreached("shop/tax", UnreachableReason::NoGateway),
-            ViewItem::Peer(green),
+            peer("green"),
             peer("west"),
         ];
         let config =

@@ -352,8 +352,7 @@ impl<'a> TrafficModel<'a> {
                     priority,
                     endpoints: count(candidate) * (1.0 - lost),
                 },
-                is_dialable: access(import, candidate, &context).with_sidecar.is_ok()
-                    && self.config.may_serve(cluster, &import.service),
+                is_dialable: access(import, candidate, &context).with_sidecar.is_ok(),
                 ejected: ejected.map_or(0.0, |ejected| part(ejected.pods)),
                 is_cluster_ejected: ejected.is_some_and(|ejected| ejected.is_whole_cluster),
             }

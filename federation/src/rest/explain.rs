@@ -6,7 +6,6 @@ mod causes;
 mod connections;
 mod decisions;
 mod foreign;
-mod identity_grants;
 mod observations;
 mod usage;
 

@@ -360,6 +360,13 @@ impl TestFederation {
         })
     }
 
+    /// Limits a member's identity grant to one namespace, as if it had joined with that grant.
+    pub fn grant_identities(&mut self, cluster: &str, namespace: &str) {
+        let id = self.id(cluster);
+        let cluster = std::sync::Arc::make_mut(self.state.clusters.get_mut(&id).unwrap());
+        cluster.identities.namespaces = vec![namespace.to_owned()];
+    }
+
     pub fn undrain(&mut self, cluster: &str) -> Reply {
         self.admin(AdminAction::Undrain { name: name(cluster) })
     }

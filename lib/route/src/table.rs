@@ -123,6 +123,17 @@ impl<B> Rule<B> {
         self.backends.iter().map(|backend| &backend.backend).chain(mirrors)
     }
 
+    /// The backends and mirrors, for changing them in place.
+    pub fn all_backends_mut(&mut self) -> impl Iterator<Item = &mut B> {
+        fn mirrors<B>(filters: &mut Filters<B>) -> impl Iterator<Item = &mut B> {
+            filters.mirrors.iter_mut().map(|mirror| &mut mirror.backend)
+        }
+        self.backends
+            .iter_mut()
+            .flat_map(|weighted| std::iter::once(&mut weighted.backend).chain(mirrors(&mut weighted.filters)))
+            .chain(mirrors(&mut self.filters))
+    }
+
     /// The index of the backend for a uniformly random `draw`; `None` if all weights are 0.
     #[must_use]
     pub fn pick_backend(&self, draw: u32) -> Option<usize> {

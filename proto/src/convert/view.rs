@@ -33,7 +33,8 @@ wire_enum!(
         NoSidecar,
         KeptLocal,
         LaneDown,
-        MissingPolicy
+        MissingPolicy,
+        OutsideIdentityGrant
     ]
 );
 wire_enum!(Standing, wire::Standing, [Live, Suspect, Withdrawn]);
@@ -175,6 +176,7 @@ fn legacy_reason(why: UnreachableReason) -> UnreachableReason {
         | UnreachableReason::NotAllowed
         | UnreachableReason::NoSidecar
         | UnreachableReason::MissingPolicy
+        | UnreachableReason::OutsideIdentityGrant
         | UnreachableReason::KeptLocal => UnreachableReason::NoGateway,
     }
 }

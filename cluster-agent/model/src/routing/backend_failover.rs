@@ -48,12 +48,13 @@ pub(super) fn apply(inputs: &RoutingInputs, parent: &Target, copies: &Copies<'_>
             let (parent, port) = (&parent.service, *port);
             RuleFailover { inputs, parent, port, copies, route, policy, follows_drains }.apply(rule);
             // A cluster that lacks the parent's required policy must get no calls. The parent has no endpoint there, so they get 503.
-            *rule = rule.map(&mut |backend| match backend {
-                Backend::Import { cluster: Some(cluster), .. } if !import.exporters.contains_key(cluster) => {
-                    Backend::Import { service: parent.clone(), port, cluster: Some(cluster.clone()) }
+            for backend in rule.all_backends_mut() {
+                if let Backend::Import { service, port: backend_port, cluster: Some(cluster) } = backend
+                    && !import.exporters.contains_key(cluster)
+                {
+                    (*service, *backend_port) = (parent.clone(), port);
                 }
-                other => other.clone(),
-            });
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ pub(super) enum Availability {
     Serving,
     /// It has no ready endpoint.
     Empty,
-    /// It is withdrawn or unreachable.
+    /// It is withdrawn or unreachable, or its identity grant does not cover the service.
     Lost,
 }
 
@@ -84,10 +84,13 @@ fn exporters(
     import: &Import,
     drains: &Drains,
 ) -> BTreeMap<ClusterName, ExporterFacts> {
-    use UnreachableReason::{ClusterWithdrawn, NoBundle, NoGateway};
+    use UnreachableReason::{ClusterWithdrawn, NoBundle, NoGateway, OutsideIdentityGrant};
     let without_candidates = |cluster: &ClusterName| {
         let is_lost = matches!(config.verdicts.get(cluster), Some((LaneVerdict::Down, _)))
-            || matches!(import.unreached.get(cluster), Some(ClusterWithdrawn | NoBundle | NoGateway));
+            || matches!(
+                import.unreached.get(cluster),
+                Some(ClusterWithdrawn | NoBundle | NoGateway | OutsideIdentityGrant)
+            );
         let is_local = *cluster == config.own.cluster;
         let facts = ExporterFacts {
             availability: if is_lost { Availability::Lost } else { Availability::Empty },

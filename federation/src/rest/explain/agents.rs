@@ -1,7 +1,6 @@
 //! Adds what only agents know to an explanation: the calling cluster's shares, and the names of pods.
 
 use super::decisions::describe_path;
-use super::identity_grants;
 use super::usage::ServiceUsage;
 use crate::context::ServerContext;
 use crate::rest::callers::CallerEjections;
@@ -47,14 +46,10 @@ pub(super) async fn add(
         .filter_map(|backend| backend.target.as_ref());
     explanation.ejections =
         ejections.rows(&targets.map(|target| target.service.as_str()).chain([service.as_str()]).collect());
-    let state = serving.state();
     if let Some(shares) = &explanation.routing {
         let usage = ServiceUsage::new(&report.service, shares, ejections.all);
-        mark(&mut explanation.decisions, report, &usage, &state);
+        mark(&mut explanation.decisions, report, &usage, &serving.state());
     }
-    identity_grants::mark(&mut explanation.decisions, report, |name| {
-        Some(&state.cluster_named(name)?.identities)
-    });
 }
 
 /// `None` if no proxy balances the service: it is not imported, is headless, or has no TCP port.

@@ -262,7 +262,7 @@ pub(super) mod tests {
     }
 
     /// Builds two routing decisions for a cluster: one for an endpoint behind a gateway, and one for that gateway.
-    pub(in crate::rest::explain) fn behind(
+    fn behind(
         cluster: &str,
         draining: bool,
         with_sidecar: Result<(), UnreachableReason>,

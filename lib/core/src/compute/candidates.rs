@@ -22,6 +22,8 @@ pub(super) struct ServiceExporter<'a> {
     pub(super) counted: Result<(), ExportExclusion>,
     /// Whether it lacks a required AccessPolicy. Its export still counts for the import's properties, so that the import stays.
     pub(super) lacks_policy: bool,
+    /// Whether the importer's proxies would refuse its endpoints, because its identity grant does not cover the service.
+    pub(super) is_outside_grant: bool,
 }
 
 struct ServiceEvaluation<'a> {
@@ -45,9 +47,14 @@ pub(super) fn import(
     let evaluation = evaluate_service(computation, importer, service);
     let mut merged = evaluation.merged.filter(|_| evaluation.not_imported.is_none())?;
     let mut unreached = unreached(&evaluation.targets);
-    for exporter in evaluation.exporters.iter().filter(|e| e.lacks_policy && e.counted.is_ok()) {
-        merged.clusters.remove(&exporter.cluster.name);
-        unreached.insert(exporter.cluster.name.clone(), UnreachableReason::MissingPolicy);
+    for exporter in evaluation.exporters.iter().filter(|e| e.counted.is_ok()) {
+        let name = &exporter.cluster.name;
+        if exporter.lacks_policy {
+            merged.clusters.remove(name);
+            unreached.insert(name.clone(), UnreachableReason::MissingPolicy);
+        } else if exporter.is_outside_grant {
+            unreached.insert(name.clone(), UnreachableReason::OutsideIdentityGrant);
+        }
     }
     let routing = routing::for_importer(evaluation.config, &evaluation.exporters);
     let candidates = chosen(evaluation.targets);
@@ -250,6 +257,7 @@ fn exporters<'a>(
                 shard,
                 counted: check_export_visible(shard, id, importer),
                 lacks_policy,
+                is_outside_grant: id != importer.id && !cluster.may_serve(service),
             })
         })
         .collect();

@@ -71,6 +71,9 @@ pub(super) fn evaluate_targets<'a>(
     if exporter.lacks_policy {
         return none(RejectionReason::MissingPolicy);
     }
+    if exporter.is_outside_grant {
+        return none(RejectionReason::OutsideIdentityGrant);
+    }
     if let Some(rejection) = cluster_rejection(computation, importer, exporter.cluster) {
         return none(rejection);
     }

@@ -155,6 +155,8 @@ pub enum RejectionReason {
     SameNetwork,
     /// The exporter lacks the AccessPolicy that the service requires.
     MissingPolicy,
+    /// The exporter is another cluster, and its identity grant does not cover the service's namespace.
+    OutsideIdentityGrant,
 }
 
 /// Explains why a cluster may not import into a namespace, as far as the servers know, and how to fix it.
@@ -177,6 +179,10 @@ impl RejectionReason {
                  down than as up"
             }
             RejectionReason::MissingPolicy => "its cluster lacks the AccessPolicy that the service requires",
+            RejectionReason::OutsideIdentityGrant => {
+                "its cluster's identity grant does not cover the service's namespace; remove that cluster, and add it \
+                 again with the namespace in --identities"
+            }
             RejectionReason::NoPort => "it has none of the import's ports",
             RejectionReason::NoGateway => "it is in another network, and its cluster has no ready gateway",
             RejectionReason::NoWeight => "it has no ready endpoint behind it, or its weight is zero",

@@ -1,7 +1,7 @@
 //! Grants: which namespaces a cluster may export from, import into, and call other clusters from.
 
-use super::NamespaceGrant;
-use crate::name::Namespace;
+use super::{Cluster, NamespaceGrant};
+use crate::name::{Namespace, ServiceKey};
 use std::fmt;
 
 impl NamespaceGrant {
@@ -55,6 +55,14 @@ impl NamespaceGrant {
             "the namespace pattern {truncated:?} must have 1 to 63 characters, only a-z, 0-9, '-' and '*'; it \
              may be prefixed with '!'"
         ))
+    }
+}
+
+impl Cluster {
+    /// Whether the identity grant lets this cluster serve a service to other clusters. It can always serve its own callers.
+    #[must_use]
+    pub fn may_serve(&self, service: &ServiceKey) -> bool {
+        self.identities.is_all() || self.identities.covers(&service.namespace)
     }
 }
 

@@ -31,11 +31,13 @@ pub enum UnreachableReason {
     LaneDown,
     /// The exporter lacks the AccessPolicy that the service requires.
     MissingPolicy,
+    /// The exporter's identity grant does not cover the service's namespace.
+    OutsideIdentityGrant,
 }
 
 impl UnreachableReason {
     /// All reasons why an exporter's endpoints can be unreachable.
-    pub const ALL: [UnreachableReason; 12] = [
+    pub const ALL: [UnreachableReason; 13] = [
         UnreachableReason::NoGateway,
         UnreachableReason::NoPort,
         UnreachableReason::ClusterWithdrawn,
@@ -48,6 +50,7 @@ impl UnreachableReason {
         UnreachableReason::KeptLocal,
         UnreachableReason::LaneDown,
         UnreachableReason::MissingPolicy,
+        UnreachableReason::OutsideIdentityGrant,
     ];
 
     /// The `reason` value for a Kubernetes condition.
@@ -66,6 +69,7 @@ impl UnreachableReason {
             UnreachableReason::KeptLocal => "InternalTrafficPolicyLocal",
             UnreachableReason::LaneDown => "LaneDown",
             UnreachableReason::MissingPolicy => "MissingPolicy",
+            UnreachableReason::OutsideIdentityGrant => "OutsideIdentityGrant",
         }
     }
 
@@ -96,6 +100,9 @@ impl UnreachableReason {
             UnreachableReason::KeptLocal => "internalTrafficPolicy Local keeps clients in their own cluster",
             UnreachableReason::LaneDown => "probes from this cluster fail",
             UnreachableReason::MissingPolicy => "it lacks the AccessPolicy that the service requires",
+            UnreachableReason::OutsideIdentityGrant => {
+                "its identity grant does not cover the service's namespace"
+            }
         }
     }
 
@@ -128,6 +135,9 @@ impl UnreachableReason {
             }
             UnreachableReason::MissingPolicy => {
                 "apply there the policy that sealane.dev/require-policy names"
+            }
+            UnreachableReason::OutsideIdentityGrant => {
+                "remove that cluster, and add it again with the namespace in --identities"
             }
             UnreachableReason::KeptLocal => "set the Service's internalTrafficPolicy to Cluster",
             UnreachableReason::LaneDown => {

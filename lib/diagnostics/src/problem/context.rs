@@ -143,10 +143,11 @@ impl<'a> DiagnosisContext<'a> {
         })
     }
 
-    /// Whether a cluster's export has an endpoint that views may use.
+    /// Whether a cluster's export has an endpoint that the views of other clusters may use.
     pub(super) fn can_serve(&self, service: &ServiceKey, cluster: ClusterId) -> bool {
         self.facts.state.shard(service, cluster).is_some_and(|shard| is_served(shard))
             && !self.lacks_required_policy(service, cluster)
+            && self.facts.state.clusters.get(&cluster).is_some_and(|cluster| cluster.may_serve(service))
     }
 
     /// The proxies of a cluster that are connected to its agent.

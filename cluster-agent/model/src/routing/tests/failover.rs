@@ -55,6 +55,29 @@ fn a_backend_in_a_cluster_without_the_required_policy_counts_as_lost() {
 }
 
 #[test]
+fn a_backend_outside_its_clusters_identity_grant_counts_as_lost_for_other_clusters() {
+    for (senders, backend, expected) in [
+        (&[WEST, NORTH][..], "other", "other@north 100"),
+        (&[WEST], "v1", "cart@east 100"),
+        (&[WEST], "other", ""),
+    ] {
+        let (mut world, _) = routed(senders, &[&format!("Service shop/{backend}")]);
+        world.store.grant_identities("west", "billing");
+        assert_eq!(world.shares("east", "shop/cart"), expected, "{backend}");
+        assert_eq!(world.shares("west", "shop/cart"), format!("{backend}@west 100"));
+    }
+}
+
+#[test]
+fn a_drain_moves_no_calls_to_a_cluster_whose_identity_grant_omits_the_namespace() {
+    let (mut world, _) = routed(&[WEST, NORTH], &["Service shop/other"]);
+    world.store.grant_identities("north", "billing");
+    world.store.drain("west", 0);
+    assert_eq!(world.shares("east", "shop/cart"), "other@west 100");
+    assert_eq!(world.shares("west", "shop/other"), "other@east 100");
+}
+
+#[test]
 fn before_the_version_is_raised_the_parent_takes_the_calls_of_a_lost_backend() {
     let (mut world, _) = routed(&[WEST], &["Service shop/v1"]);
     world.command_version = 10;

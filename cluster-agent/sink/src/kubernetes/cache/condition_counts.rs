@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const OTHER_LABEL_VALUE: &str = "Other";
 const CONDITION_TYPES: [&str; 3] = ["Valid", "Ready", "Conflict"];
 const CONDITION_STATUSES: [&str; 3] = ["True", "False", "Unknown"];
-const CONDITION_REASONS: [&str; 31] = [
+const CONDITION_REASONS: [&str; 32] = [
     "Valid",
     "NoService",
     "InvalidServiceType",
@@ -25,6 +25,7 @@ const CONDITION_REASONS: [&str; 31] = [
     "NotTCP",
     "NoBundle",
     "MissingPolicy",
+    "OutsideIdentityGrant",
     "NoAddress",
     "NoProxy",
     "NotAllowed",

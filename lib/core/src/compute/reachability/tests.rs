@@ -328,3 +328,23 @@ fn cluster_without_bundle_is_reported() {
     world.put("west", vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("west", 1)])]);
     assert_eq!(unreachable(&world).unwrap().reason, "NoBundle");
 }
+
+#[test]
+fn exporter_outside_its_identity_grant_serves_only_its_own_cluster() {
+    let mut world = world(http(), 1);
+    world.grant_identities("west", "shop");
+    assert_eq!(unreachable(&world), None);
+
+    world.grant_identities("west", "billing");
+    let expected = UnreachableImport {
+        reason: "OutsideIdentityGrant".to_owned(),
+        message: "no ready endpoint is reached from this cluster. west: its identity grant does not cover the \
+                  service's namespace; remove that cluster, and add it again with the namespace in --identities"
+            .to_owned(),
+    };
+    assert_eq!(unreachable(&world), Some(expected));
+    let outcomes = Vec::from_iter(report(&world).decisions.into_iter().map(|decision| decision.outcome));
+    assert_eq!(outcomes, vec![SelectionOutcome::Rejected(RejectionReason::OutsideIdentityGrant); 2]);
+    let candidates = |importer| world.import(importer, "shop/cart").unwrap().candidates.len();
+    assert_eq!(["east", "west"].map(candidates), [0, 1]);
+}

@@ -159,6 +159,7 @@ fn local_endpoints_are_never_withdrawn(input: &ViewCheckInput<'_>) -> Vec<Invari
                 SelectionOutcome::Rejected(
                     RejectionReason::ClusterWithdrawn
                         | RejectionReason::NoBundle
+                        | RejectionReason::OutsideIdentityGrant
                         | RejectionReason::NoGateway
                 )
             )

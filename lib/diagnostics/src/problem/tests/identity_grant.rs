@@ -4,12 +4,6 @@ use super::traffic::*;
 use super::*;
 use sealane_core::diagnostics::requests::ProxyErrorCause::Denied;
 
-fn grant(fixture: &mut DiagnosisFixture, cluster: &str, namespace: &str) {
-    let id = fixture.world.id(cluster);
-    let cluster = Arc::make_mut(fixture.world.state.clusters.get_mut(&id).unwrap());
-    cluster.identities.namespaces = vec![namespace.to_owned()];
-}
-
 /// The cluster `at` refuses the handshakes of shop/client in east.
 fn refuse_handshakes(fixture: &mut DiagnosisFixture, at: &str) {
     let domain = &fixture.world.state.cluster_named(&name("east")).unwrap().trust_domain;
@@ -42,7 +36,7 @@ fn deny_connections(fixture: &mut DiagnosisFixture) -> &mut DiagnosisFixture {
 fn refused_callers_get_advice_about_the_grant_and_not_about_policies() {
     for (has_handshakes, has_requests) in [(true, false), (false, true), (true, true)] {
         let mut fixture = healthy();
-        grant(&mut fixture, "east", "billing");
+        fixture.world.grant_identities("east", "billing");
         if has_handshakes {
             refuse_handshakes(&mut fixture, "west");
         }
@@ -61,7 +55,7 @@ fn refused_callers_get_advice_about_the_grant_and_not_about_policies() {
 fn the_grant_is_not_blamed_for_a_granted_namespace_or_within_its_cluster() {
     for (namespace, at) in [("shop", "west"), ("billing", "east")] {
         let mut fixture = healthy();
-        grant(&mut fixture, "east", namespace);
+        fixture.world.grant_identities("east", namespace);
         refuse_handshakes(&mut fixture, at);
         assert!(fixture.only(Code::CallerNotAllowed).next_step.contains("sealane policies"));
     }
@@ -70,7 +64,7 @@ fn the_grant_is_not_blamed_for_a_granted_namespace_or_within_its_cluster() {
 #[test]
 fn ongoing_refusals_by_a_grant_are_not_counted_for_a_past_denial_by_a_policy() {
     let mut fixture = healthy();
-    grant(&mut fixture, "east", "billing");
+    fixture.world.grant_identities("east", "billing");
     deny_connections(&mut fixture).recently(relay_denials);
     refuse_handshakes(&mut fixture, "west");
     let mut problems = fixture.problems();
@@ -96,9 +90,9 @@ fn denials_are_ongoing_while_the_callers_that_count_them_report_more() {
 #[test]
 fn an_export_outside_the_grant_is_a_warning_until_calls_fail() {
     let mut fixture = DiagnosisFixture::shop();
-    grant(&mut fixture, "west", "shop");
+    fixture.world.grant_identities("west", "shop");
     assert!(!fixture.has(Code::ExportRefused));
-    grant(&mut fixture, "west", "billing");
+    fixture.world.grant_identities("west", "billing");
     let found = fixture.only(Code::ExportRefused);
     assert_eq!(
         (found.severity, found.subject),
