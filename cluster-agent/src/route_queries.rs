@@ -183,7 +183,7 @@ impl RouteQuerySources {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let mut callers = DrainCallers::new(&statuses, matches!(self.source, ObjectSource::ApiServer(_)));
         if is_own {
-            callers.add_local_callers(&drained, &index, &calls, clock::now());
+            callers.add_local_callers(&drained, &index, &calls, query, clock::now());
         }
         let comparison =
             DrainComparison::new(TrafficModel::new(self, config, &index), &drained, keep_percent);

@@ -155,6 +155,7 @@ mod tests {
         };
         let report = wire::CallReport {
             calls: vec![wire::CallRecord { kind, ..Default::default() }],
+            local_calls: Vec::new(),
             overflowed: false,
             outside: Some(wire::OutsideTraffic { edges: vec![edge], ..Default::default() }),
         };

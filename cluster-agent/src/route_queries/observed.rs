@@ -166,7 +166,7 @@ impl<'a> CallCollector<'a> {
                         last_ms: record.last_seen.0,
                     });
                 }
-                ObservedCall::Import { .. } => {}
+                ObservedCall::Import { .. } | ObservedCall::Local(_) => {}
             }
         }
         // Outside destinations come last, so that the size limit drops them before any caller.
@@ -248,7 +248,7 @@ fn served_port(index: &ClusterIndex, service: &ServiceKey, app_port: u16) -> Opt
 
 fn seen_call(record: &CallRecord) -> Option<SeenCall> {
     let (peer, port) = match &record.call {
-        ObservedCall::Import { .. } => return None,
+        ObservedCall::Import { .. } | ObservedCall::Local(_) => return None,
         ObservedCall::Inbound { service, port, caller } => (inbound_peer(caller, service.as_ref()), *port),
         ObservedCall::Outside(to, caveat) => {
             let address =

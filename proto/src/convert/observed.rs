@@ -172,6 +172,7 @@ impl Wire for CallRecord {
                 port: (*port).into(),
             }),
             ObservedCall::Outside(destination, _) => Kind::Outside(destination.to_wire()),
+            ObservedCall::Local(service) => Kind::Local(service.to_wire()),
         };
         let caveat = if let ObservedCall::Outside(_, caveat) = self.call { caveat } else { None };
         wire::CallRecord {
@@ -200,6 +201,7 @@ impl Wire for CallRecord {
                 inner(destination, "outside")?,
                 NameCaveat::from_number(m.caveat, "caveat").ok(),
             ),
+            Kind::Local(service) => ObservedCall::Local(inner(service, "local")?),
         };
         Ok(CallRecord {
             call,
@@ -215,18 +217,38 @@ impl Wire for CallReport {
 
     fn to_wire(&self) -> wire::CallReport {
         wire::CallReport {
-            calls: to_list(&self.calls),
+            calls: to_list(self.calls.iter().filter(|record| !record.call.is_local())),
+            local_calls: to_list(self.calls.iter().filter(|record| record.call.is_local())),
             overflowed: self.has_overflowed,
             outside: Some(self.outside.to_wire()),
         }
     }
 
-    fn from_wire(m: wire::CallReport) -> Result<Self, InvalidMessage> {
+    fn from_wire(mut m: wire::CallReport) -> Result<Self, InvalidMessage> {
+        m.calls.append(&mut m.local_calls);
         check_max_len(&m.calls, MAX_REPORTED_CALLS, "calls")?;
         Ok(CallReport {
             calls: list(m.calls, "calls")?,
             has_overflowed: m.overflowed,
             outside: required(m.outside, "outside")?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_keeps_local_calls_out_of_the_list_that_older_agents_read() {
+        let calls = [
+            ObservedCall::Inbound { service: None, port: 80, caller: ObservedCaller::Plaintext },
+            ObservedCall::Local("shop/cart".parse().unwrap()),
+        ];
+        let calls = calls.map(|call| CallRecord::new(call, None, Millis(0))).into();
+        let report = CallReport { calls, ..CallReport::default() };
+        let message = report.to_wire();
+        assert_eq!(message.calls, [report.calls[0].to_wire()]);
+        assert_eq!(CallReport::from_wire(message), Ok(report));
     }
 }

@@ -35,6 +35,9 @@ impl ConnectionRecord {
             TrafficDirection::Plain => {
                 Some(inbound(ObservedCaller::Plaintext, info.plaintext_port?, self.from.ip().to_canonical()))
             }
+            TrafficDirection::Outbound if info.has_local_upstream => {
+                Some(CallKey { call: ObservedCall::Local(info.backend()?.clone()), pod_address: None })
+            }
             TrafficDirection::Outbound => {
                 let (service, port) = info.import_port.clone()?;
                 let call = ObservedCall::Import { identity: info.local.clone()?, service, port };

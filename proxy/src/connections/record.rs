@@ -41,6 +41,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) upstream: Option<String>,
     /// The import and its port that an outbound connection reached, after any route.
     pub(crate) import_port: Option<(ServiceKey, u16)>,
+    /// Whether an outbound connection reached an endpoint of a Service of this cluster, and not one of an import.
+    pub(crate) has_local_upstream: bool,
     /// The port from whose candidates an outbound connection picks.
     pub(crate) routed: Option<Box<RoutedTo>>,
     /// The destination, if it is outside the cluster.
@@ -59,6 +61,13 @@ pub(crate) struct ConnectionInfo {
     pub(crate) session_goaway: Option<CancellationToken>,
     /// How the connection ended, why, and when; `None` while it is open.
     pub(crate) end: Option<(ConnectionResult, String, Millis)>,
+}
+
+impl ConnectionInfo {
+    /// The service after routes.
+    pub(super) fn backend(&self) -> Option<&ServiceKey> {
+        self.routed.as_ref().and_then(|routed| routed.backend.as_ref()).or(self.service.as_ref())
+    }
 }
 
 /// An open connection, as the revocation check sees it.

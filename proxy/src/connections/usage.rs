@@ -75,8 +75,7 @@ impl ConnectionRecord {
             _ => return None,
         };
         let info = lock(&self.info);
-        let backend = info.routed.as_ref().and_then(|routed| routed.backend.as_ref());
-        let service = backend.or(info.service.as_ref()).filter(|_| !info.is_test_call)?.clone();
+        let service = info.backend().filter(|_| !info.is_test_call)?.clone();
         Some(OpenConnectionKey { service, side, cluster: info.cluster.clone()? })
     }
 }

@@ -490,6 +490,10 @@ fn record_upstream(
             Some(ServerName::Service(target)) => Some((target.service.clone(), target.port)),
             _ => None,
         };
+        info.has_local_upstream = matches!(
+            choice.via,
+            UpstreamRoute::Pod(_) | UpstreamRoute::Plaintext(_) | UpstreamRoute::ClusterIp(_)
+        );
         info.sni = mtls.map(|_| reached.name.clone());
         info.local = mtls.map(|_| identity.current().spiffe_id);
         info.peer.clone_from(&reached.peer);

@@ -169,7 +169,7 @@ pub(crate) struct CallBuffer {
 }
 
 impl CallBuffer {
-    /// Records an inbound call or a call to an import.
+    /// Records an inbound call, or a call to an import or a local Service.
     pub(crate) fn record(&mut self, key: CallKey) {
         match key.call {
             ObservedCall::Inbound { caller: ObservedCaller::Plaintext, .. } => self.plaintext.push(key, None),

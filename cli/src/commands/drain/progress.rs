@@ -22,8 +22,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const REPORT_DELAY: Duration = Duration::from_secs(6);
 const POOL_ADVICE: &str =
     "Pooled connections never end by themselves: to close them, drain again with --close-after";
-const LOCAL_NAME_ADVICE: &str = "A workload in the drained cluster may call both the import and the local Service name. \
-    Its calls to the local name move only if the Service has `sealane.dev/local-name: clusterset`";
+const LOCAL_NAME_ADVICE: &str = "Proxies before 0.5 do not report calls to the local Service name. \
+    Such calls move only if the Service has `sealane.dev/local-name: clusterset`";
 
 struct DrainWait<'a> {
     client: &'a StatusClient,
@@ -80,9 +80,9 @@ fn obstacle(args: &DrainArgs, progress: &DrainProgress, ignored: &[String]) -> O
     Some(format!("the callers in {name} ({why}). To go on without them, add --ignore-cluster {name}"))
 }
 
-/// Observed calls do not show that a caller of an import also uses the local name, so those calls count as moving.
+/// If a workload with an older proxy calls both the import and the local name, all its calls count as moving.
 fn timeout_text(awaited: &str, progress: Option<&DrainProgress>) -> String {
-    let mut rows = progress.into_iter().flat_map(|progress| &progress.remaining);
+    let mut rows = progress.into_iter().filter(|it| it.outdated_proxies > 0).flat_map(|it| &it.remaining);
     let is_moving = rows.any(|row| row.stays.is_none());
     let advice = if is_moving { format!(". {LOCAL_NAME_ADVICE}") } else { String::new() };
     format!("the drain is in force, but timed out waiting for {awaited}{advice}")
@@ -174,6 +174,8 @@ mod tests {
         progress.drain.close_after_ms = Some(0);
         assert_eq!(obstacle(&args, &progress, &[]).as_deref(), Some("the traffic of shop/db"));
         assert!(timeout_text("north", None).ends_with("waiting for north"));
+        assert!(timeout_text("shop/db", Some(&progress)).ends_with("waiting for shop/db"));
+        progress.outdated_proxies = 1;
         assert!(timeout_text("shop/db", Some(&progress)).ends_with(LOCAL_NAME_ADVICE));
         progress.done = true;
         assert!(obstacle(&args, &progress, &[]).unwrap().ends_with("--ignore-cluster north"));

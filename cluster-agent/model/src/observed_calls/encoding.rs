@@ -37,6 +37,8 @@ impl ObservedCalls {
         let workloads = Vec::from_iter(self.workloads.keys().cloned());
         let workloads = workloads.into_iter().map(move |workload| {
             let records = calls_of(&workload);
+            let (local_calls, calls): (Vec<&CallRecord>, Vec<_>) =
+                records.iter().map(Arc::as_ref).partition(|record| record.call.is_local());
             let message = wire::WorkloadCalls {
                 namespace: workload.namespace.to_string(),
                 service_account: workload.account.as_ref().map(ToString::to_string),
@@ -46,7 +48,8 @@ impl ObservedCalls {
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
                     .collect(),
                 labels_unknown: workload.labels.is_unknown(),
-                calls: to_list::<CallRecord>(records.iter().map(Arc::as_ref)),
+                calls: to_list(calls),
+                local_calls: to_list(local_calls),
             };
             message.encode_length_delimited_to_vec()
         });
@@ -79,7 +82,8 @@ impl ObservedCalls {
                 account: optional_name(message.service_account.as_deref(), "service_account")?,
                 labels: if message.labels_unknown { PodLabels::unknown() } else { message.labels.into() },
             };
-            for record in list::<CallRecord>(message.calls, "calls")? {
+            let local_calls = list(message.local_calls, "local_calls")?;
+            for record in list::<CallRecord>(message.calls, "calls")?.into_iter().chain(local_calls) {
                 calls.record(&workload, record);
             }
         }

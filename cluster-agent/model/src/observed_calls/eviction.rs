@@ -42,7 +42,9 @@ impl ListSize {
             ObservedCall::Inbound { caller: ObservedCaller::PlaintextPod { account, .. }, .. } => {
                 Some(account.as_str())
             }
-            ObservedCall::Import { service, .. } => Some(service.name.as_str()),
+            ObservedCall::Import { service, .. } | ObservedCall::Local(service) => {
+                Some(service.name.as_str())
+            }
             ObservedCall::Outside(OutsideDestination { host: OutsideHost::Name(name), .. }, _) => {
                 Some(name.as_str())
             }
@@ -76,6 +78,7 @@ fn kind_index(record: &CallRecord) -> usize {
         ObservedCall::Inbound { .. } => 0,
         ObservedCall::Import { .. } => 1,
         ObservedCall::Outside(..) => 2,
+        ObservedCall::Local(_) => 3,
     }
 }
 
@@ -120,7 +123,7 @@ impl ObservedCalls {
 
     /// Evicts at least one call of the workloads of one ServiceAccount.
     pub(super) fn evict_from(&mut self, account: &[ObservedWorkload], now: Millis) {
-        let mut kinds = [0_usize; 3];
+        let mut kinds = [0_usize; 4];
         self.records_of(account).for_each(|record| kinds[kind_index(record)] += 1);
         let rank = |record: &CallRecord| {
             (Reverse(kinds[kind_index(record)]), record.last_seen > record.first_seen, record.last_seen)

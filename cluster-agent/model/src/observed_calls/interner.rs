@@ -62,6 +62,6 @@ pub(super) fn identity_of(call: &ObservedCall) -> Option<&SpiffeId> {
     match call {
         ObservedCall::Inbound { caller: ObservedCaller::Mtls { identity, .. }, .. }
         | ObservedCall::Import { identity, .. } => Some(identity),
-        ObservedCall::Inbound { .. } | ObservedCall::Outside(..) => None,
+        ObservedCall::Inbound { .. } | ObservedCall::Outside(..) | ObservedCall::Local(_) => None,
     }
 }

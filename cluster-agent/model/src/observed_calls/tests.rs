@@ -1,11 +1,13 @@
 use super::*;
-use crate::catalog::testing::{endpoint, key, pod, slice};
+use crate::catalog::testing::{endpoint, export, key, pod, slice};
 use crate::index::{ClusterIndex, IndexChange, IndexedObject};
+use prost::Message;
 use sealane_core::diagnostics::observed::CallReport;
 use sealane_core::diagnostics::observed::NameCaveat;
 use sealane_core::diagnostics::outside::{OutsideDestination, OutsideHost, OutsideProtocol};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::PodKey;
+use sealane_proto::agent::v1::{ObservedCallsHeader, WorkloadCalls};
 
 const NOW: Millis = Millis(1_000);
 
@@ -88,6 +90,23 @@ fn a_sidecar_reports_only_for_its_own_workload_also_after_its_pod_is_deleted() {
     assert_eq!(blind_spots(&list, &index), ["Overflow shop/cart", "Unmeshed shop/cart"]);
     let bytes = Vec::from_iter(list.encode(|workload| list.calls_of(workload))).concat();
     assert_eq!(ObservedCalls::decode(&bytes), Ok(list));
+}
+
+#[test]
+fn local_calls_to_exports_are_stored_outside_the_list_that_older_agents_read() {
+    let ((mut index, name), mut list) = (cluster(), ObservedCalls::new(NOW));
+    index.apply(IndexChange::Put(export()));
+    let mut sidecar = CallReporter::new(&id("ns/shop/sa/cart"), Some(&name), &index);
+    let (import, local) = (import("ns/shop/sa/cart"), ObservedCall::Local(key()));
+    let unexported = ObservedCall::Local("shop/db".parse().unwrap());
+    let report = report(&[(import.clone(), ""), (local.clone(), ""), (unexported, "")]);
+    list.record_report(&mut sidecar, &report, &index, NOW);
+    assert_eq!(entries(&list), [import, local].map(|call| (workload("cart", "cart"), call)));
+    let parts = Vec::from_iter(list.encode(|workload| list.calls_of(workload)));
+    assert_eq!(ObservedCallsHeader::decode_length_delimited(&parts[0][..]).unwrap().version, 1);
+    let stored = WorkloadCalls::decode_length_delimited(&parts[1][..]).unwrap();
+    assert_eq!((stored.calls.len(), stored.local_calls.len()), (1, 1));
+    assert_eq!(ObservedCalls::decode(&parts.concat()), Ok(list));
 }
 
 #[test]

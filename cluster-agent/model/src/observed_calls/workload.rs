@@ -54,7 +54,7 @@ impl ObservedWorkload {
         let service = match &record.call {
             ObservedCall::Inbound { service, .. } => service.as_ref()?,
             ObservedCall::Import { identity, .. } => return Self::of_identity(identity),
-            ObservedCall::Outside(..) => return None,
+            ObservedCall::Outside(..) | ObservedCall::Local(_) => return None,
         };
         let endpoints = || index.slices_of(service).flat_map(|(_, slice)| &slice.endpoints);
         // If the endpoint has just been deleted, the caller uses another one now.
@@ -141,7 +141,9 @@ impl ObservedCalls {
                     identity.clone_from(&reporter.identity)
                 }
                 ObservedCall::Outside(..) => record.address = reported.address,
-                ObservedCall::Inbound { .. } | ObservedCall::Import { .. } => {}
+                // Only the drain of this cluster reads local calls, and only those to exports.
+                ObservedCall::Local(service) if !index.exports.contains_key(service) => continue,
+                ObservedCall::Inbound { .. } | ObservedCall::Import { .. } | ObservedCall::Local(_) => {}
             }
             self.record(&workload, record);
         }

@@ -1,8 +1,9 @@
 //! The callers of this cluster that may not follow a drain: those with an older proxy or none, and those of a local Service name.
 
+use crate::route_queries::DrainQuery;
 use crate::route_queries::observed::CallCollector;
 use sealane_agent_model::index::ClusterIndex;
-use sealane_agent_model::observed_calls::ObservedCalls;
+use sealane_agent_model::observed_calls::{ObservedCall, ObservedCalls};
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_api::drain_effects::{StayReason, UnmovedCallers};
 use sealane_api::observed_calls::{CallFilter, ClusterCalls, Peer};
@@ -12,8 +13,10 @@ use sealane_core::time::Millis;
 use sealane_proto::hello::FEATURE_DRAINS;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How recent a call to a local name must be. A day includes nightly jobs.
-const LOCAL_CALL_MAX_AGE_MS: u64 = 24 * 3_600_000;
+/// How recent a call to a local name must be for the preview. A day includes nightly jobs.
+const PREVIEW_CALL_MAX_AGE_MS: u64 = 24 * 3_600_000;
+/// The same for the remaining traffic. Proxies repeat a call every minute while it continues.
+const TRAFFIC_CALL_MAX_AGE_MS: u64 = 5 * 60_000;
 /// The most callers that one entry names.
 const MAX_NAMED_CALLERS: usize = 20;
 
@@ -40,15 +43,30 @@ impl DrainCallers {
         own: &ClusterName,
         index: &ClusterIndex,
         calls: &ObservedCalls,
+        query: DrainQuery,
         now: Millis,
     ) {
+        let max_age_ms = match query {
+            DrainQuery::Preview { .. } => PREVIEW_CALL_MAX_AGE_MS,
+            DrainQuery::Traffic => TRAFFIC_CALL_MAX_AGE_MS,
+        };
         let namespaces = index.exports.keys().map(|service| service.namespace.to_string()).collect();
-        let filter = CallFilter { namespaces, max_age_ms: Some(LOCAL_CALL_MAX_AGE_MS), only_exports: false };
-        let calls =
+        let filter = CallFilter { namespaces, max_age_ms: Some(max_age_ms), only_exports: false };
+        let collected =
             CallCollector::new(index, &filter, self.has_kube_proxy).collect(calls, &BTreeSet::new(), now);
         let is_import =
             |name: &str| ServiceKey::parse(name).is_ok_and(|key| index.uses_clusterset_name(&key));
-        self.of_local_name = local_callers(own.as_str(), &calls, is_import);
+        self.of_local_name = inferred_local_callers(own.as_str(), &collected, is_import);
+        for (workload, records) in calls.workloads() {
+            for record in records.iter().filter(|record| now.since(record.last_seen) <= max_age_ms) {
+                if let (ObservedCall::Local(service), Some(account)) = (&record.call, &workload.account)
+                    && !index.uses_clusterset_name(service)
+                {
+                    let callers = self.of_local_name.entry(service.to_string()).or_default();
+                    callers.insert(format!("{}/{account}", workload.namespace));
+                }
+            }
+        }
     }
 
     pub(super) fn uses_local_name(&self, identity: &str, service: &str) -> bool {
@@ -88,9 +106,9 @@ fn workload_name(identity: &str) -> Option<String> {
     Some(format!("{namespace}/{account}"))
 }
 
-/// The own workloads that reached a service's pods, and were not seen calling its import. `is_import` says whether meshed callers
-/// treat a local name as the import.
-fn local_callers(
+/// The own workloads that reached a service's pods, and were not seen calling its import. This finds the callers that report no
+/// local calls, because they have no proxy or one of 0.4. `is_import` says whether meshed callers treat a local name as the import.
+fn inferred_local_callers(
     own: &str,
     calls: &ClusterCalls,
     is_import: impl Fn(&str) -> bool,
@@ -124,6 +142,7 @@ fn local_callers(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_agent_model::observed_calls::{CallRecord, ObservedWorkload};
     use sealane_api::observed_calls::{
         ImportCall, MtlsCaller, SeenCall, ServedPort, Workload, WorkloadCalls, WorkloadKind,
     };
@@ -148,7 +167,43 @@ mod tests {
             vec![ImportCall { identity: identity("new"), service: service.clone(), port: 80, last_ms: 0 }];
         let calls = ClusterCalls { workloads: vec![cart], imports, ..ClusterCalls::default() };
         let expected = BTreeMap::from([(service, BTreeSet::from(["shop/old".to_owned()]))]);
-        assert_eq!(local_callers("west", &calls, |_| false), expected);
-        assert_eq!(local_callers("west", &calls, |_| true), BTreeMap::new());
+        assert_eq!(inferred_local_callers("west", &calls, |_| false), expected);
+        assert_eq!(inferred_local_callers("west", &calls, |_| true), BTreeMap::new());
+    }
+
+    #[test]
+    fn a_caller_of_both_the_import_and_the_local_name_is_unmoved() {
+        let (west, service): (ClusterName, ServiceKey) =
+            ("west".parse().unwrap(), "shop/cart".parse().unwrap());
+        let identity = |account: &str| format!("spiffe://west.test/ns/shop/sa/{account}");
+        let (mut calls, day) = (ObservedCalls::default(), PREVIEW_CALL_MAX_AGE_MS);
+        let now = Millis(2 * day);
+        for (account, local_call_age_ms) in
+            [("both", Some(0)), ("import", None), ("migrated", Some(day + 1)), ("nightly", Some(day))]
+        {
+            let (namespace, labels) = (service.namespace.clone(), BTreeMap::new().into());
+            let workload = ObservedWorkload { namespace, account: account.parse().ok(), labels };
+            let identity = identity(account).parse().unwrap();
+            let import = ObservedCall::Import { identity, service: service.clone(), port: 80 };
+            calls.record(&workload, CallRecord::new(import, None, now));
+            if let Some(age) = local_call_age_ms {
+                let local = ObservedCall::Local(service.clone());
+                calls.record(&workload, CallRecord::new(local, None, Millis(now.0 - age)));
+            }
+        }
+        let callers = |query| {
+            let mut callers = DrainCallers::default();
+            callers.add_local_callers(&west, &ClusterIndex::default(), &calls, query, now);
+            callers
+        };
+        let moved = BTreeSet::from([service.to_string()]);
+        let unmoved =
+            callers(DrainQuery::Preview { gateways: false }).unmoved(&west, &moved, &BTreeSet::new());
+        let [entry] = &unmoved[..] else { panic!("{unmoved:?}") };
+        assert_eq!(entry.reason, StayReason::LocalName);
+        assert_eq!(Vec::from_iter(&entry.callers), ["shop/both", "shop/nightly"]);
+        let current = callers(DrainQuery::Traffic);
+        let stays = |account| current.uses_local_name(&identity(account), "shop/cart");
+        assert_eq!(["both", "import", "nightly"].map(stays), [true, false, false]);
     }
 }

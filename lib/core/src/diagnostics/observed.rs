@@ -53,6 +53,17 @@ pub enum ObservedCall {
     },
     /// The workload called a destination outside the cluster.
     Outside(OutsideDestination, Option<NameCaveat>),
+    /// The workload called a pod of this Service of its own cluster without the import: by the local name, or by the pod's address.
+    Local(ServiceKey),
+}
+
+impl ObservedCall {
+    /// Whether this is [`ObservedCall::Local`]. Messages list these calls separately, because an agent of 0.4 rejects a list with an
+    /// unknown kind of call, but ignores an unknown list.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        matches!(self, ObservedCall::Local(_))
+    }
 }
 
 /// Why the host of an outside call is not known to be what the client has dialled.

@@ -13,8 +13,10 @@ mod syn_checks;
 
 use super::*;
 use crate::app::admin::dump::ConfigDump;
+use crate::connections::StatsReporter;
 use crate::outbound::capture::handle_captured;
 use agent::{Caller, MockAgent};
+use sealane_core::diagnostics::observed::ObservedCall;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::local_destination::Kind;
 use sealane_proto::convert::{Wire, field};
@@ -60,6 +62,12 @@ async fn app_at(ip: IpAddr, greeting: &'static str) -> SocketAddr {
 pub(super) fn last_connection(context: &ProxyContext, direction: &str) -> serde_json::Value {
     let dump = serde_json::to_value(context.connections.dump()).unwrap();
     dump.as_array().unwrap().iter().rfind(|record| record["direction"] == direction).unwrap().clone()
+}
+
+/// The observed calls that a proxy has not yet reported.
+pub(super) fn observed_calls(context: &ProxyContext) -> Vec<ObservedCall> {
+    let reporter = StatsReporter::new(Arc::clone(&context.connections), context.identity.clone());
+    reporter.take_calls().unwrap_or_default().calls.into_iter().map(|record| record.call).collect()
 }
 
 /// A meshed pod at 127.0.0.1.
@@ -161,6 +169,17 @@ async fn call_to_a_service_uses_mtls_and_one_session() {
         (&"service".into(), &"shop/cart".into())
     );
     assert_eq!(dump["local"][0]["ports"][0]["candidates"][0]["path"], "pod");
+}
+
+#[tokio::test]
+async fn a_call_to_a_meshed_or_unmeshed_endpoint_is_observed_as_local() {
+    for is_meshed in [true, false] {
+        let mesh = Mesh::start().await;
+        let pod = Pod::start(&mesh.cluster, greeting_app("cart").await).await;
+        mesh.set_endpoints(vec![if is_meshed { pod.endpoint() } else { plaintext(pod.app) }]);
+        assert_eq!(mesh.caller.call(SERVICE).await.as_deref(), Ok("cart"));
+        assert_eq!(observed_calls(&mesh.caller.context), [ObservedCall::Local(service())]);
+    }
 }
 
 #[tokio::test]

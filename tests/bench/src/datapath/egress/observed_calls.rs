@@ -77,7 +77,7 @@ fn report(service: &str, part: usize) -> CallReport {
         CallRecord { kind: Some(call_record::Kind::Inbound(call)), ..Default::default() }
     };
     let calls = (part..CALLERS_PER_WORKLOAD).step_by(REPORTS_PER_MINUTE).map(call).collect();
-    CallReport { calls, overflowed: false, outside: Some(OutsideTraffic::default()) }
+    CallReport { calls, outside: Some(OutsideTraffic::default()), ..CallReport::default() }
 }
 
 fn count_entries(mut saved: &[u8]) -> Result<usize> {

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::config::items::local::{LocalItem, LocalNameItem};
-use crate::role::tests::local_calls::connect;
+use crate::role::tests::local_calls::{connect, observed_calls};
+use sealane_core::diagnostics::observed::ObservedCall;
 use sealane_core::view::UnreachableReason;
 use sealane_route::drain::{DrainedCluster, PortDrain};
 
@@ -97,6 +98,16 @@ async fn an_open_connection_follows_the_local_pods_the_annotation_and_the_import
     assert_eq!(client.call(GET).await, "east");
     local.set_import(|_| ());
     assert_eq!(client.call(GET).await, "west");
+}
+
+#[tokio::test]
+async fn a_request_is_observed_as_local_only_if_it_reaches_a_local_endpoint() {
+    for (app, cluster) in [(named_app("east").await, "east"), (closed_address(), "west")] {
+        let local = LocalName::with(local_service(app, "http")).await;
+        assert_eq!(local.connect(80).await.call(GET).await, cluster);
+        let calls = observed_calls(&local.mesh.chain.client.context);
+        assert_eq!(calls.contains(&ObservedCall::Local(service())), cluster == "east", "{calls:?}");
+    }
 }
 
 #[tokio::test]
