@@ -49,6 +49,9 @@ pub fn run(args: Args) -> Result<ExitCode> {
             if let Command::Cluster(ClusterCommand::Drain(args)) = &command {
                 run_single_threaded(args.confirm(ServerAccess::Kubernetes(&hub)))?;
             }
+            if let Command::Cluster(ClusterCommand::Transfer(args)) = &command {
+                run_single_threaded(args.confirm(&hub))?;
+            }
             let ended = hub.relay(&command, std::env::args_os())?;
             if let Command::Cluster(ClusterCommand::Remove { name, .. }) = &command
                 && ended == ExitCode::SUCCESS

@@ -45,19 +45,38 @@ pub fn idempotency_key() -> Result<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if the write is refused, or its outcome stays unknown.
-pub async fn write<T>(context: &AdminContext, mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T> {
+pub async fn write<T>(context: &AdminContext, call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T> {
+    with_retries(call).await.map_err(|status| failure(context, &status))
+}
+
+/// Sends one request that changes nothing to the admin API, and retries while it gets no answer.
+///
+/// # Errors
+/// Fails if the request is refused, or gets no answer.
+pub async fn read<T>(context: &AdminContext, call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T> {
+    with_retries(call).await.map_err(|status| match is_outcome_unknown(&status) {
+        true => CommandFailure::unreachable(error_chain(&status)).into(),
+        false => failure(context, &status),
+    })
+}
+
+async fn with_retries<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
     let mut attempts = 1;
     loop {
         match call().await {
-            Ok(reply) => return Ok(reply),
             Err(status) if may_retry(&status) && attempts < MAX_ATTEMPTS => {
-                tracing::warn!(reason = error_chain(&status), "the write request got no answer; retrying");
+                tracing::warn!(reason = error_chain(&status), "the request got no answer; retrying");
                 attempts += 1;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Err(status) => return Err(failure(context, &status)),
+            result => return result,
         }
     }
+}
+
+fn is_outcome_unknown(status: &Status) -> bool {
+    use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unknown};
+    matches!(status.code(), Cancelled | DeadlineExceeded | Unknown | Aborted | Internal)
 }
 
 fn may_retry(status: &Status) -> bool {
@@ -78,7 +97,7 @@ fn failure(context: &AdminContext, status: &Status) -> anyhow::Error {
             CommandFailure::Refused(message.to_owned()).into()
         }
         Code::ResourceExhausted => CommandFailure::Busy(message).into(),
-        Code::Cancelled | Code::DeadlineExceeded | Code::Unknown | Code::Aborted | Code::Internal => {
+        _ if is_outcome_unknown(status) => {
             anyhow::anyhow!(
                 "sent this change to {}, but the outcome is unknown ({message}). The change may have been \
                  applied: check before you repeat the command",

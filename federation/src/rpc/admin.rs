@@ -298,6 +298,14 @@ impl Admin for AdminService {
         done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
+    async fn preview_transfer(
+        &self,
+        request: Request<pb::PreviewTransferRequest>,
+    ) -> Result<Response<pb::PreviewTransferReply>, Status> {
+        let done = self.handle_preview_transfer(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
     async fn transfer_ownership(
         &self,
         request: Request<pb::TransferOwnershipRequest>,

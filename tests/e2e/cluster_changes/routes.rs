@@ -5,10 +5,13 @@ use super::fixture::{
 };
 use anyhow::{Result, ensure};
 use sealane_demo::harness::{LabCluster, TrafficGenerator, wait};
-use sealane_lab::WAIT_TIMEOUT;
 use sealane_lab::fixtures::http_mesh::wait_for_status;
 use sealane_lab::fixtures::route_commands::expect;
 use sealane_lab::tiered_app::rewriting_route;
+use sealane_lab::{WAIT_TIMEOUT, terminal};
+use serde_json::json;
+
+const TRANSFER_TO_NORTH: &str = "cluster transfer west north --service shop/cart";
 
 /// The route's backend is a Service, so it means the pods of one cluster that sends the route.
 fn apply_route(cluster: &LabCluster, path: &str) -> Result<()> {
@@ -57,14 +60,35 @@ pub(super) async fn transfer_ends_a_bad_route(world: &mut ThreeClusters) -> Resu
     world.west.kill_agent();
     apply_route(&world.west, CART_PATH)?;
     world.wait_for_problem("sealane cluster transfer west north").await?;
-    wait_for_status(address(&world.east, "cart")?, "/", 404).await?;
-    world.sealane("cluster transfer west north --service shop/cart").await?;
+    unconfirmed_transfer_changes_nothing(world).await?;
+    let (code, text) = terminal::run(&world.lab, &world.federation, TRANSFER_TO_NORTH, "y").await?;
+    ensure!(code == 0 && text.contains("[y/N]") && text.contains("north owns shop/cart"), "{text}");
     wait_until_served_by(&world.east, "cart", "north").await?;
 
     world.west.start_agent().await?;
     expect(&world.lab, &world.federation, "wait httproute/shop/cart --cluster west", 0, &[]).await?;
-    world.sealane("cluster transfer north west --service shop/cart").await?;
+    // The copies are equal, so the command does not ask.
+    let line = "cluster transfer north west --service shop/cart";
+    expect(&world.lab, &world.federation, &format!("{line} --dry-run"), 0, &["nothing would be dropped"])
+        .await?;
+    let (code, text) = terminal::run(&world.lab, &world.federation, line, "n").await?;
+    ensure!(code == 0 && !text.contains("[y/N]") && text.contains("west owns shop/cart"), "{text}");
     wait_until_served_by(&world.east, "cart", "west").await
+}
+
+/// West's bad route is in force, and north has another version. Neither a dry run nor the answer "no" replaces it.
+async fn unconfirmed_transfer_changes_nothing(world: &ThreeClusters) -> Result<()> {
+    let route = "HTTPRoute shop/cart for shop/cart";
+    let (code, text) = terminal::run(&world.lab, &world.federation, TRANSFER_TO_NORTH, "n").await?;
+    let prompt =
+        format!("replaced by the version in north:\n  {route}\n\nTransfer the ownership to north? [y/N]");
+    ensure!(code == 1 && text.contains(&prompt) && text.contains("you did not confirm"), "{code}: {text}");
+    // The second dry run shows that the first changed nothing.
+    for _ in 0..2 {
+        let output = world.json(&format!("{TRANSFER_TO_NORTH} --dry-run")).await?;
+        ensure!(output["revision"].is_null() && output["preview"]["replaced"] == json!([route]), "{output}");
+    }
+    wait_for_status(address(&world.east, "cart")?, "/", 404).await.map(drop)
 }
 
 /// West loses its power. The calls go to north, and are still rewritten after the servers have withdrawn west.

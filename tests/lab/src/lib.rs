@@ -18,6 +18,7 @@ pub mod interfaces;
 pub mod pki;
 pub mod released;
 pub mod repository;
+pub mod terminal;
 pub mod tiered_app;
 pub mod ui_session;
 pub mod uplink;

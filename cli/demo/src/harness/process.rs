@@ -145,8 +145,21 @@ impl ProcessLauncher {
     /// # Errors
     /// Fails if the command cannot be started, or on a timeout.
     pub async fn output<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<std::process::Output> {
+        self.output_with(arguments, Stdio::null(), Stdio::piped()).await
+    }
+
+    /// Like `output`, with this standard input and standard output.
+    ///
+    /// # Errors
+    /// Fails like `output`.
+    pub async fn output_with<S: AsRef<OsStr>>(
+        &self,
+        arguments: &[S],
+        stdin: Stdio,
+        stdout: Stdio,
+    ) -> Result<std::process::Output> {
         let mut command = self.command(arguments);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdin(stdin).stdout(stdout).stderr(Stdio::piped());
         let child = spawn(command).context("cannot start a command")?;
         let pid = child.id();
         let ended = tokio::task::spawn_blocking(move || child.wait_with_output());

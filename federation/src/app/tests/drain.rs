@@ -115,19 +115,25 @@ async fn a_transfer_moves_the_services_that_the_new_owner_exports() {
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _first = west.publish(&bench, 1, 1, &["shop/cart", "shop/pay"]).await;
     let _second = east.publish(&bench, 1, 2, &["shop/cart"]).await;
+    let select =
+        |services| Some(pb::TransferSelection { from: "west".to_owned(), to: "east".to_owned(), services });
     let transfer = async |services: Vec<String>| {
-        let (from, to) = ("west".to_owned(), "east".to_owned());
-        bench
-            .admin(1)
-            .transfer_ownership(pb::TransferOwnershipRequest { key: admin_key(), services, to, from })
-            .await
+        let request = pb::TransferOwnershipRequest { key: admin_key(), selection: select(services) };
+        bench.admin(1).transfer_ownership(request).await
+    };
+    let owner = || {
+        let state = bench.servers[&1].serving.state();
+        state.service_config(&"shop/cart".parse().unwrap()).owner.unwrap().cluster.id
     };
     assert_eq!(transfer(vec!["shop/pay".to_owned()]).await.unwrap_err().code(), Code::NotFound);
     let too_many = (0..=1_000).map(|n| format!("shop/s{n}")).collect();
     assert_eq!(transfer(too_many).await.unwrap_err().code(), Code::InvalidArgument);
+    let expected =
+        pb::TransferPlan { services: vec!["shop/cart".to_owned()], not_exported: 1, ..Default::default() };
+    let request = pb::PreviewTransferRequest { selection: select(Vec::new()) };
+    let preview = bench.admin(1).preview_transfer(request).await.unwrap().into_inner();
+    assert_eq!((preview.plan, owner()), (Some(expected.clone()), west.id));
     let reply = transfer(Vec::new()).await.unwrap().into_inner();
-    assert_eq!((reply.services, reply.not_exported, reply.remaining), (vec!["shop/cart".to_owned()], 1, 0));
-    let state = bench.servers[&1].serving.state();
-    assert_eq!(state.service_config(&"shop/cart".parse().unwrap()).owner.unwrap().cluster.id, east.id);
+    assert_eq!((reply.plan, owner()), (Some(expected), east.id));
     bench.stop().await;
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 /// The most services in one transfer, which keeps its log entry below 128 KiB.
 pub const MAX_TRANSFERRED_SERVICES: usize = 1_000;
-/// The most dropped objects that a transfer lists.
-const MAX_DROPPED_OBJECTS: usize = 1_000;
+/// The most dropped and replaced objects that a transfer lists.
+const MAX_LISTED_OBJECTS: usize = 1_000;
 
 fn object_name(service: &ServiceKey, object: &FederatedObject) -> String {
     format!("{} {}/{}", object.kind, service.namespace, object.name)
@@ -103,7 +103,7 @@ pub enum TransferError {
 }
 
 /// The effect of one transfer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransferPlan {
     /// The services that get the new owner.
     pub services: BTreeSet<ServiceKey>,
@@ -111,8 +111,12 @@ pub struct TransferPlan {
     pub remaining: usize,
     /// How many services keep their owner, because the new one does not export them.
     pub not_exported: usize,
-    /// The objects and required policies that would no longer be in force.
+    /// The objects and required policies that end, because the new owner does not have them.
     pub dropped: Vec<String>,
+    /// The objects and required policies of which the new owner has a different version.
+    pub replaced: Vec<String>,
+    /// How many more are dropped or replaced than the two lists may have.
+    pub omitted: usize,
 }
 
 impl TransferPlan {
@@ -125,6 +129,30 @@ impl TransferPlan {
         from: &ClusterName,
         to: &ClusterName,
         named: BTreeSet<ServiceKey>,
+    ) -> Result<Self, TransferError> {
+        Self::build(state, from, to, named, MAX_TRANSFERRED_SERVICES)
+    }
+
+    /// Like [`Self::new`], but also lists what the remaining services lose, so that one confirmation covers all transfers.
+    ///
+    /// # Errors
+    /// Fails like [`Self::new`].
+    pub fn preview(
+        state: &State,
+        from: &ClusterName,
+        to: &ClusterName,
+        named: BTreeSet<ServiceKey>,
+    ) -> Result<Self, TransferError> {
+        Self::build(state, from, to, named, usize::MAX)
+    }
+
+    /// Lists what is dropped or replaced for the first `max_compared` selected services.
+    fn build(
+        state: &State,
+        from: &ClusterName,
+        to: &ClusterName,
+        named: BTreeSet<ServiceKey>,
+        max_compared: usize,
     ) -> Result<Self, TransferError> {
         let id = |name: &ClusterName| {
             state.cluster_named(name).map(|it| it.id).ok_or_else(|| TransferError::NoCluster(name.clone()))
@@ -149,28 +177,42 @@ impl TransferPlan {
                 });
             }
         }
-        let mut plan = TransferPlan { services: named, remaining: 0, not_exported: 0, dropped: Vec::new() };
-        if plan.services.is_empty() {
+        let (selected, not_exported): (Vec<_>, Vec<_>) = if named.is_empty() {
             let owned = state.services_of(old).filter(|it| owner(it).is_some_and(|owner| owner.id == old));
-            let (exported, others): (Vec<_>, Vec<_>) =
-                owned.partition(|it| state.exporter(it, new).is_some());
-            plan.remaining = exported.len().saturating_sub(MAX_TRANSFERRED_SERVICES);
-            plan.not_exported = others.len();
-            plan.services = exported.into_iter().take(MAX_TRANSFERRED_SERVICES).cloned().collect();
+            owned.cloned().partition(|it| state.exporter(it, new).is_some())
+        } else {
+            (Vec::from_iter(named), Vec::new())
+        };
+        let mut plan = TransferPlan {
+            remaining: selected.len().saturating_sub(MAX_TRANSFERRED_SERVICES),
+            not_exported: not_exported.len(),
+            ..TransferPlan::default()
+        };
+        for service in selected.iter().take(max_compared) {
+            if let Some(new_owner) = state.exporter(service, new) {
+                plan.compare(state, service, new_owner);
+            }
         }
-        let lost = plan.services.iter().filter_map(|it| Some(dropped(state, it, state.exporter(it, new)?)));
-        plan.dropped = lost.flatten().take(MAX_DROPPED_OBJECTS).collect();
+        plan.services = selected.into_iter().take(MAX_TRANSFERRED_SERVICES).collect();
         Ok(plan)
     }
-}
 
-fn dropped(state: &State, service: &ServiceKey, owner: Exporter<'_>) -> Vec<String> {
-    let config = state.service_config(service);
-    let objects = config.objects().filter(|object| owner.copy_of(object).is_none());
-    let policy = config
-        .required_policy()
-        .filter(|policy| !requires(owner, policy))
-        .map(|policy| requirement_name(service, policy));
-    let names = objects.map(|object| object_name(service, object)).chain(policy);
-    names.map(|name| format!("{name} for {service}")).collect()
+    /// Lists the configuration in force of which the new owner has no equal copy.
+    fn compare(&mut self, state: &State, service: &ServiceKey, new_owner: Exporter<'_>) {
+        let config = state.service_config(service);
+        let objects = config.objects().filter(|object| new_owner.copy_of(object).is_none()).map(|object| {
+            (object_name(service, object), new_owner.spec.routing.iter().any(|own| own.has_name_of(object)))
+        });
+        let policy = config.required_policy().filter(|policy| !requires(new_owner, policy)).map(|policy| {
+            (requirement_name(service, policy), new_owner.spec.protection.required_policy.is_some())
+        });
+        for (name, is_replaced) in objects.chain(policy) {
+            if self.dropped.len() + self.replaced.len() == MAX_LISTED_OBJECTS {
+                self.omitted += 1;
+            } else {
+                let list = if is_replaced { &mut self.replaced } else { &mut self.dropped };
+                list.push(format!("{name} for {service}"));
+            }
+        }
+    }
 }

@@ -109,6 +109,53 @@ fn a_transfer_selects_what_the_new_owner_exports_and_names_what_it_drops() {
     assert_eq!(plan("east", "south", &[]), Err(TransferError::NoCluster(name("south"))));
 }
 
+#[test]
+fn a_transfer_tells_dropped_from_replaced_configuration() {
+    let export = |spec: &str, policy: Option<&str>| {
+        let route = sealane_core::model::routing::FederatedObject {
+            spec: spec.into(),
+            ..federated("HTTPRoute", "canary", "v1 1")
+        };
+        let mut export = routed(vec![route]);
+        export.spec.as_mut().unwrap().protection.required_policy = policy.map(str::to_owned);
+        vec![put("shop/cart", export)]
+    };
+    let route = "HTTPRoute shop/canary for shop/cart";
+    let requirement = "the requirement of the AccessPolicy shop/deny for shop/cart";
+    for (in_west, dropped, replaced) in [
+        (export("{}", Some("deny")), vec![], vec![]),
+        (export(r#"{"rules":[]}"#, None), vec![requirement], vec![route]),
+        (export("{}", Some("other")), vec![], vec![requirement]),
+    ] {
+        let mut world = shop();
+        world.put("east", export("{}", Some("deny")));
+        world.put("west", in_west);
+        let plan = TransferPlan::preview(&world.state, &name("east"), &name("west"), [].into()).unwrap();
+        assert_eq!(plan.dropped, dropped);
+        assert_eq!(plan.replaced, replaced);
+    }
+}
+
+#[test]
+fn the_preview_of_a_transfer_covers_the_services_of_later_requests() {
+    let mut world = TestFederation::of(&["east", "west"]);
+    for (cluster, routes) in [("east", vec![federated("HTTPRoute", "canary", "v1 1")]), ("west", vec![])] {
+        for n in 0..=super::MAX_TRANSFERRED_SERVICES {
+            world.put(cluster, vec![put(&format!("shop/s{n}"), routed(routes.clone()))]);
+        }
+    }
+    let counts = |plan: TransferPlan| (plan.services.len(), plan.remaining, plan.dropped.len(), plan.omitted);
+    let (east, west) = (name("east"), name("west"));
+    assert_eq!(
+        TransferPlan::new(&world.state, &east, &west, [].into()).map(counts),
+        Ok((1_000, 1, 1_000, 0))
+    );
+    assert_eq!(
+        TransferPlan::preview(&world.state, &east, &west, [].into()).map(counts),
+        Ok((1_000, 1, 1_000, 1))
+    );
+}
+
 /// A flat network: `east` and `west` export `cart`, only `west` exports `till`, and `north` exports nothing.
 fn shop() -> TestFederation {
     let mut world = TestFederation::of(&["east", "west", "north"]);
