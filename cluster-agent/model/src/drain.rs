@@ -16,7 +16,7 @@ pub type Drains = BTreeMap<ClusterName, DrainedCluster>;
 /// What the drains do to one import.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ImportDrain {
-    /// The TCP ports whose calls move, by number.
+    /// The TCP ports whose calls move or whose pinned connections may close, by number.
     pub ports: BTreeMap<u16, PortDrain>,
     /// The drained clusters that keep the calls of a port, each with the reason.
     pub obstacles: BTreeMap<(ClusterName, u16), DrainObstacle>,
@@ -103,7 +103,9 @@ impl ImportDrain {
             drain.obstacles.extend(obstacles.into_iter().map(|(cluster, why)| ((cluster, port.port), why)));
             let emptied = plan.clusters.iter().filter(|(_, drained)| drained.keep_percent == 0);
             drain.complete.extend(emptied.map(|(cluster, _)| cluster.clone()));
-            if port.protocol == Protocol::Tcp && !plan.clusters.is_empty() {
+            // Routes pin calls to an import, never to a local name.
+            let closes_pinned = unexported.is_none() && !plan.pinned_only.is_empty();
+            if port.protocol == Protocol::Tcp && (!plan.clusters.is_empty() || closes_pinned) {
                 drain.ports.insert(port.port, plan);
             }
         }
@@ -180,4 +182,24 @@ fn places<'a>(
             .extend(Some(locality_of(candidate)).filter(|locality| is_serving && locality.zone.is_some()));
     }
     places.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proxy_config::testing::{gateway_candidate, import, name};
+
+    #[test]
+    fn the_drain_of_a_sole_exporter_moves_no_call_but_may_close_pinned_connections() {
+        let import = import("shop/v1", vec![gateway_candidate("west", Tier::Remote)]);
+        for (close_after_ms, planned_ports) in [(None, 0), (Some(1_000), 1)] {
+            let drain = DrainedCluster { close_after_ms, ..DrainedCluster::default() };
+            let (own, drains) = (name("east"), Drains::from([(name("west"), drain)]));
+            let inputs = DrainInputs { own: &own, drains: &drains, has_gateways: &|_| true };
+            let plan = ImportDrain::plan(inputs, &import, TrafficPolicy::Local, None).unwrap();
+            let expected = PortDrain { pinned_only: drains, ..PortDrain::default() };
+            assert_eq!(Vec::from_iter(plan.ports.values()), vec![&expected; planned_ports]);
+            assert_eq!(plan.mark(&import), *import);
+        }
+    }
 }

@@ -51,6 +51,7 @@ use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
 use sealane_route::access::AccessTable;
 use sealane_route::local_name::LocalPods;
+use sealane_route::table::Routing;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -466,9 +467,9 @@ impl SharedProxyConfig {
         drains: &Drains,
         routes: &RouteTables,
     ) -> Option<ImportDrain> {
-        let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
-        let routing = routes.routing_for(&import_target(&outbound.import.service), None);
-        ImportDrain::plan(inputs, &outbound.import, outbound.traffic, routing)
+        self.with_drain_inputs(own, &outbound.import.service, drains, routes, |inputs, routing| {
+            ImportDrain::plan(inputs, &outbound.import, outbound.traffic, routing)
+        })
     }
 
     /// What `drains` do to the calls to an import's local name, where that differs from [`Self::plan_drain`].
@@ -481,9 +482,22 @@ impl SharedProxyConfig {
         routes: &RouteTables,
     ) -> Option<ImportDrain> {
         outbound.local_pods(own).filter(|pods| *pods == LocalPods::Preferred)?;
+        self.with_drain_inputs(own, &outbound.import.service, drains, routes, |inputs, routing| {
+            ImportDrain::plan_unexported(inputs, &outbound.import, routing)
+        })
+    }
+
+    /// Calls `plan` with the drain inputs and the routing of an import.
+    fn with_drain_inputs(
+        &self,
+        own: &ClusterName,
+        service: &ServiceKey,
+        drains: &Drains,
+        routes: &RouteTables,
+        plan: impl FnOnce(DrainInputs<'_>, Option<&Routing>) -> Option<ImportDrain>,
+    ) -> Option<ImportDrain> {
         let inputs = DrainInputs { own, drains, has_gateways: &|cluster| self.has_gateways(cluster) };
-        let routing = routes.routing_for(&import_target(&outbound.import.service), None);
-        ImportDrain::plan_unexported(inputs, &outbound.import, routing)
+        plan(inputs, routes.routing_for(&import_target(service), None))
     }
 }
 

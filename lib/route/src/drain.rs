@@ -134,6 +134,9 @@ pub struct PortDrain {
     pub clusters: BTreeMap<ClusterName, DrainedCluster>,
     /// The clusters that must not get those calls. They rank behind the drained ones.
     pub excluded: BTreeSet<ClusterName>,
+    /// The drains with `--close-after` that move no direct call. A route may still move the calls that it has pinned to the
+    /// cluster through a Service backend, so these drains close only the connections of such calls.
+    pub pinned_only: BTreeMap<ClusterName, DrainedCluster>,
 }
 
 impl PortDrain {
@@ -168,7 +171,10 @@ impl PortDrain {
                 .try_fold(DrainObstacle::NoOtherExporter, |worst, why| Some(worst.max(why?)))
                 .or(zone_obstacle)
             {
-                Some(obstacle) => drop(obstacles.insert(place.cluster.clone(), obstacle)),
+                Some(obstacle) => {
+                    obstacles.insert(place.cluster.clone(), obstacle);
+                    plan.pinned_only.extend(drain.close_after_ms.map(|_| (place.cluster.clone(), drain)));
+                }
                 None => {
                     plan.clusters.insert(place.cluster.clone(), drain);
                     let excluded = places.iter().filter(|other| exclusion(other).is_some());

@@ -1,5 +1,6 @@
 //! Converts the drains of an import's ports.
 
+use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
@@ -10,22 +11,22 @@ use std::collections::BTreeMap;
 /// Encodes the drains, which are keyed by Service port.
 #[must_use]
 pub fn encode(drains: &BTreeMap<u16, PortDrain>) -> Vec<wire::PortDrain> {
-    let encode_port = |(port, PortDrain { clusters, excluded }): (&u16, &PortDrain)| {
-        let clusters =
-            clusters.iter().map(|(cluster, &DrainedCluster { keep_percent, since, close_after_ms })| {
-                wire::DrainedCluster {
-                    cluster: cluster.to_string(),
-                    keep_percent: keep_percent.into(),
-                    since_ms: since.0,
-                    close_after_ms,
-                }
-            });
-        wire::PortDrain {
-            port: u32::from(*port),
-            clusters: clusters.collect(),
-            excluded: field::texts(excluded),
+    let encode_cluster = |(cluster, drain): (&ClusterName, &DrainedCluster)| {
+        let DrainedCluster { keep_percent, since, close_after_ms } = *drain;
+        wire::DrainedCluster {
+            cluster: cluster.to_string(),
+            keep_percent: keep_percent.into(),
+            since_ms: since.0,
+            close_after_ms,
         }
     };
+    let encode_port =
+        |(port, PortDrain { clusters, excluded, pinned_only }): (&u16, &PortDrain)| wire::PortDrain {
+            port: u32::from(*port),
+            clusters: clusters.iter().map(encode_cluster).collect(),
+            excluded: field::texts(excluded),
+            pinned_only: pinned_only.iter().map(encode_cluster).collect(),
+        };
     drains.iter().map(encode_port).collect()
 }
 
@@ -43,12 +44,16 @@ pub fn decode(messages: Vec<wire::PortDrain>) -> Result<BTreeMap<u16, PortDrain>
             DrainedCluster { keep_percent, since: Millis(since_ms), close_after_ms },
         ))
     };
-    let decode_port = |wire::PortDrain { port, clusters, excluded }| {
-        let clusters = clusters.into_iter().map(decode_cluster).collect::<Result<_, InvalidMessage>>()?;
-        Ok((
-            field::port(port, "drains.port")?,
-            PortDrain { clusters, excluded: field::names(&excluded, "drains.excluded")? },
-        ))
+    let decode_clusters = |clusters: Vec<wire::DrainedCluster>| {
+        clusters.into_iter().map(decode_cluster).collect::<Result<BTreeMap<_, _>, InvalidMessage>>()
+    };
+    let decode_port = |wire::PortDrain { port, clusters, excluded, pinned_only }| {
+        let drain = PortDrain {
+            clusters: decode_clusters(clusters)?,
+            excluded: field::names(&excluded, "drains.excluded")?,
+            pinned_only: decode_clusters(pinned_only)?,
+        };
+        Ok((field::port(port, "drains.port")?, drain))
     };
     messages.into_iter().map(decode_port).collect()
 }

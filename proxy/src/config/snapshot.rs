@@ -49,7 +49,7 @@ use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
-use sealane_route::drain::percentile;
+use sealane_route::drain::{DrainedCluster, percentile};
 use sealane_route::egress::EgressTable;
 use sealane_trust::tls::TlsClientConfig;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,12 +167,18 @@ pub(crate) struct OutboundPort {
     pub(crate) is_merged: bool,
     /// Whether this is a view of another port.
     is_view: bool,
+    /// Whether this is the view for the calls that a route pins to one cluster.
+    pub(crate) is_pinned: bool,
+    /// Whether the import has `sealane.dev/tcp-failover: enabled`.
+    pub(crate) allows_tcp_failover: bool,
     /// The routes and the TrafficPolicy.
     pub(crate) routing: Option<Arc<PortRouting>>,
     /// The groups of clusters, if the TrafficPolicy orders them.
     pub(crate) cluster_groups: Option<Box<ClusterGroups>>,
     /// Set while drains move calls of the port.
     pub(crate) drain: Option<Box<DrainViews>>,
+    /// The drains that close only the connections of pinned calls.
+    pub(crate) pinned_only_drains: Box<[(ClusterName, DrainedCluster)]>,
     /// The views of the port that routes have asked for, each with the candidates of one cluster.
     by_cluster: Mutex<BTreeMap<ClusterName, Arc<OutboundPort>>>,
 }
@@ -192,11 +198,19 @@ impl OutboundPort {
             backend_tls: None,
             is_merged: false,
             is_view: false,
+            is_pinned: false,
+            allows_tcp_failover: false,
             routing: None,
             cluster_groups: None,
             drain: None,
+            pinned_only_drains: Box::default(),
             by_cluster,
         }
+    }
+
+    /// Identifies the port by the address of its health state, which all its views and versions share.
+    pub(crate) fn id(&self) -> PortId {
+        Arc::as_ptr(&self.health).addr()
     }
 
     fn view(&self, choices: Vec<Arc<UpstreamChoice>>) -> Arc<Self> {
@@ -243,7 +257,8 @@ impl OutboundPort {
         Arc::clone(views.entry(cluster.clone()).or_insert_with(|| {
             let all = self.drain.as_ref().map_or(&self.choices, |drain| &drain.undrained.choices);
             let choices = all.iter().filter(|choice| choice.cluster == *cluster);
-            self.view(choices.cloned().collect())
+            self.prune_health();
+            Arc::new(OutboundPort { is_pinned: true, ..self.new_view(choices.cloned().collect()) })
         }))
     }
 
@@ -274,7 +289,7 @@ impl OutboundPort {
     /// The request load balancer over the candidates.
     pub(crate) fn balancer(&self) -> &RequestBalancer {
         self.balancer.get_or_init(|| {
-            let balancer = RequestBalancer::new(&self.choices, &self.health);
+            let balancer = RequestBalancer::new(&self.choices, &self.health, self.is_pinned);
             if !self.is_view {
                 balancer.pods.prune_health();
             }
@@ -282,6 +297,9 @@ impl OutboundPort {
         })
     }
 }
+
+/// See [`OutboundPort::id`].
+pub(crate) type PortId = usize;
 
 /// What a call draws a random number for. With affinity, each purpose has a fixed number, on which all versions must agree.
 #[derive(Debug, Clone, Copy)]

@@ -17,6 +17,8 @@ pub(crate) struct RoutedTo {
     pub(crate) backend: Option<ServiceKey>,
     /// Identifies the backend's port: all its views and versions share it.
     pub(crate) port: Weak<PortHealth>,
+    /// Whether a route has pinned its calls to one cluster.
+    pub(crate) is_pinned: bool,
     /// The client's hash, with affinity.
     pub(crate) affinity_hash: Option<u64>,
 }

@@ -2,11 +2,13 @@
 //!
 //! When a port begins to follow a drain, its open connections are scheduled once. Later ones went to the drained cluster as the
 //! kept share or as a last resort, and stay. A pooled HTTP connection first leaves its pool, so that only long-lived streams break.
-//! No connection is closed while a route keeps the port's calls at the drained cluster, because its client would only return there.
+//!
+//! A pinned connection is one that a route has sent to a Service backend in one cluster. It follows the route, not the port: it
+//! closes even if the port's direct calls stay, and it stays while a route keeps the pinned calls at the drained cluster.
 
 use super::call::client_draw;
 use crate::config::snapshot::port_changes::{PortChanges, PortOwners};
-use crate::config::snapshot::{DrawPurpose, OutboundPort};
+use crate::config::snapshot::{DrawPurpose, OutboundPort, PortId};
 use crate::connections::{ConnectionRegistry, PolicyKind, RoutedConnection};
 use crate::context::ProxyContext;
 use sealane_balance::PortHealth;
@@ -24,39 +26,59 @@ pub(crate) const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// A longer delay is cut to this, so that it fits into an `Instant`.
 const MAX_DELAY: Duration = Duration::from_secs(365 * 86_400);
 
-/// Identifies a port by the address of its health state, which all its views and versions share.
-type PortId = usize;
+/// The connections of a port that a drain closes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CloseScope {
+    /// Those that a route has pinned to the drained cluster.
+    Pinned,
+    /// All others.
+    Direct,
+}
 
 /// The drain of one cluster, as one port follows it.
 #[derive(Debug)]
 struct FollowedDrain {
     port: PortId,
     cluster: ClusterName,
+    scope: CloseScope,
     drain: DrainedCluster,
+}
+
+type PortDrains = BTreeMap<(ClusterName, CloseScope), DrainedCluster>;
+
+/// The drains with `--close-after` that a port follows.
+fn closing_drains(port: &OutboundPort) -> PortDrains {
+    let moving = port.drain.iter().flat_map(|views| &views.plan.clusters);
+    let moving = moving.flat_map(|(cluster, drain)| {
+        [CloseScope::Pinned, CloseScope::Direct].map(|scope| ((cluster.clone(), scope), *drain))
+    });
+    let pinned_only = port
+        .pinned_only_drains
+        .iter()
+        .map(|(cluster, drain)| ((cluster.clone(), CloseScope::Pinned), *drain));
+    moving.chain(pinned_only).filter(|(_, drain)| drain.close_after_ms.is_some()).collect()
 }
 
 /// The drains with `--close-after` that each port follows. The weak pointer keeps the port's id from being reused.
 #[derive(Debug, Default)]
-struct ClosingDrains(BTreeMap<PortId, (Weak<PortHealth>, BTreeMap<ClusterName, DrainedCluster>)>);
+struct ClosingDrains(BTreeMap<PortId, (Weak<PortHealth>, PortDrains)>);
 
 impl ClosingDrains {
     fn is_in_force(&self, followed: &FollowedDrain) -> bool {
-        self.0
-            .get(&followed.port)
-            .is_some_and(|(_, drains)| drains.get(&followed.cluster) == Some(&followed.drain))
+        self.0.get(&followed.port).is_some_and(|(_, drains)| {
+            drains.get(&(followed.cluster.clone(), followed.scope)) == Some(&followed.drain)
+        })
     }
 
     /// Stores the drains of a port. Returns whether they have changed, and adds the new ones to `new`.
     fn set(&mut self, port: &OutboundPort, new: &mut Vec<FollowedDrain>) -> bool {
-        let id = Arc::as_ptr(&port.health).addr();
-        let all = port.drain.iter().flat_map(|views| &views.plan.clusters);
-        let closing = all.filter(|(_, drain)| drain.close_after_ms.is_some());
-        let drains: BTreeMap<_, _> = closing.map(|(cluster, drain)| (cluster.clone(), *drain)).collect();
+        let (id, drains) = (port.id(), closing_drains(port));
         let old = self.0.remove(&id).map(|(_, old)| old).unwrap_or_default();
-        let begun = drains.iter().filter(|(cluster, drain)| old.get(*cluster) != Some(*drain));
-        new.extend(begun.map(|(cluster, &drain)| FollowedDrain {
+        let begun = drains.iter().filter(|(key, drain)| old.get(*key) != Some(*drain));
+        new.extend(begun.map(|((cluster, scope), &drain)| FollowedDrain {
             port: id,
             cluster: cluster.clone(),
+            scope: *scope,
             drain,
         }));
         let has_changed = old != drains;
@@ -69,8 +91,8 @@ impl ClosingDrains {
     /// Returns the drains that ports have begun to follow; `None` if no drain has changed.
     fn update(&mut self, changes: &PortChanges) -> Option<Vec<FollowedDrain>> {
         // An import that was built at its first use has followed its drains from the start.
-        for port in changes.old.iter().filter(|port| port.drain.is_some()) {
-            if !self.0.contains_key(&Arc::as_ptr(&port.health).addr()) {
+        for port in &changes.old {
+            if !self.0.contains_key(&port.id()) {
                 self.set(port, &mut Vec::new());
             }
         }
@@ -86,6 +108,7 @@ impl ClosingDrains {
 }
 
 /// For each port and cluster, the largest share of a rule's calls that is pinned to the cluster, in hundredths of a percent.
+/// A rule that follows no drain counts as the maximum, because its share may be below the kept one by its weights alone.
 #[derive(Debug)]
 struct PinnedShares(BTreeMap<(PortId, ClusterName), u64>);
 
@@ -93,9 +116,9 @@ impl PinnedShares {
     fn of(ports: &PortOwners) -> Self {
         let mut shares = BTreeMap::new();
         for pinned in ports.pinned_backends() {
-            let key = (Arc::as_ptr(&pinned.port.health).addr(), pinned.cluster.clone());
+            let key = (pinned.port.id(), pinned.cluster.clone());
             let share: &mut u64 = shares.entry(key).or_default();
-            *share = pinned.basis_points.max(*share);
+            *share = if pinned.follows_drains { pinned.basis_points.max(*share) } else { u64::MAX };
         }
         PinnedShares(shares)
     }
@@ -155,7 +178,9 @@ impl CloseSchedule {
         // A connection that is still connecting has no cluster yet, so its cluster is checked when it is due.
         for (number, routed, connection) in connections.routed() {
             let hash = routed.affinity_hash.unwrap_or(sealane_balance::hash::mix(self.seed ^ number));
-            for followed in new.get(&routed.port.as_ptr().addr()).into_iter().flatten() {
+            let scope = if routed.is_pinned { CloseScope::Pinned } else { CloseScope::Direct };
+            let of_port = new.get(&routed.port.as_ptr().addr()).into_iter().flatten();
+            for followed in of_port.filter(|followed| followed.scope == scope) {
                 if let Some(delay) = close_delay(followed.drain, hash, wall_clock) {
                     let (connection, followed) = (connection.clone(), Arc::clone(followed));
                     self.insert(now + delay, PendingClose { connection, followed, is_retired: false });
@@ -170,7 +195,11 @@ impl CloseSchedule {
             let close = due.remove();
             let PendingClose { connection, followed, is_retired } = &close;
             if !connection.is_open_to(&followed.cluster)
-                || self.pinned.get_or_insert_with(|| PinnedShares::of(ports)).exceeds_kept_share(followed)
+                || (followed.scope == CloseScope::Pinned
+                    && self
+                        .pinned
+                        .get_or_insert_with(|| PinnedShares::of(ports))
+                        .exceeds_kept_share(followed))
             {
                 continue;
             }

@@ -36,7 +36,8 @@ impl ConnectionRoute {
         let has_affinity = destination.affinity == SessionAffinity::ClientIp;
         let affinity_hash = policy_hash.or_else(|| has_affinity.then(client_hash));
         let (backend, port) = (destination.service.cloned(), Arc::downgrade(&destination.port.health));
-        connection.update(|info| info.routed = Some(Box::new(RoutedTo { backend, port, affinity_hash })));
+        let routed = RoutedTo { backend, port, is_pinned: destination.port.is_pinned, affinity_hash };
+        connection.update(|info| info.routed = Some(Box::new(routed)));
         let port = destination.port.for_call(|purpose| client_draw(affinity_hash, purpose));
         ConnectionRoute { port, affinity_hash }
     }

@@ -2,7 +2,7 @@
 
 use super::pool::PoolKey;
 use sealane_http::ConnectionPool;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 /// Only requests with the same key share a connection.
 #[derive(Debug, PartialEq)]
@@ -17,9 +17,16 @@ pub(crate) struct RequestPoolKey {
 pub(crate) struct RequestEndpoint {
     /// The connection pool for each caller and number of slots.
     pools: Mutex<Vec<(RequestPoolKey, u16, Weak<ConnectionPool>)>>,
+    pinned: OnceLock<Arc<RequestEndpoint>>,
 }
 
 impl RequestEndpoint {
+    /// The same endpoint with separate pools, for the calls that a route pins to its cluster. A drain can then close their
+    /// connections without resetting the streams of direct callers.
+    pub(crate) fn for_pinned_calls(&self) -> Arc<Self> {
+        Arc::clone(self.pinned.get_or_init(Arc::default))
+    }
+
     /// The connection pool of a caller. When the number of slots changes, a pod behind the gateway may be terminating. A new
     /// pool then makes new connections, which that pod's sidecar refuses.
     pub(crate) fn pool(&self, key: RequestPoolKey, slots: u16) -> Arc<ConnectionPool> {

@@ -12,9 +12,11 @@ use crate::context::ProxyContext;
 use crate::session::pool;
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::model::service::{FailoverPriority, Tier};
+use sealane_core::name::ClusterName;
 use sealane_ingress::config::ListenerProtocol;
 use sealane_ingress::settings::IngressSettings;
 use sealane_route::access::PolicyMode;
+use sealane_route::drain::DrainedCluster;
 use sealane_route::egress::EgressPolicy;
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::{Serialize, Serializer};
@@ -139,6 +141,9 @@ struct PortDrainDump {
     clusters: Vec<DrainedClusterDump>,
     /// The clusters that must not get those calls.
     excluded: Vec<String>,
+    /// The drains that close only the connections that routes have pinned to the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pinned_only: Vec<DrainedClusterDump>,
 }
 
 #[derive(Debug, Serialize)]
@@ -290,17 +295,17 @@ fn outbound(outbound: &OutboundConfig) -> OutboundDump {
 }
 
 fn outbound_port(number: u16, port: &OutboundPort) -> OutboundPortDump {
-    let drain = port.drain.as_ref().map(|drain| {
-        let clusters = drain.plan.clusters.iter().map(|(cluster, drained)| DrainedClusterDump {
-            cluster: cluster.to_string(),
-            keep_percent: drained.keep_percent,
-            since: sealane_trust::clock::rfc3339(drained.since),
-            close_after_ms: drained.close_after_ms,
-        });
-        PortDrainDump {
-            clusters: clusters.collect(),
-            excluded: drain.plan.excluded.iter().map(ToString::to_string).collect(),
-        }
+    let dump = |(cluster, drained): (&ClusterName, &DrainedCluster)| DrainedClusterDump {
+        cluster: cluster.to_string(),
+        keep_percent: drained.keep_percent,
+        since: sealane_trust::clock::rfc3339(drained.since),
+        close_after_ms: drained.close_after_ms,
+    };
+    let plan = port.drain.as_ref().map(|drain| &drain.plan);
+    let drain = (plan.is_some() || !port.pinned_only_drains.is_empty()).then(|| PortDrainDump {
+        clusters: plan.into_iter().flat_map(|plan| &plan.clusters).map(dump).collect(),
+        excluded: plan.into_iter().flat_map(|plan| &plan.excluded).map(ToString::to_string).collect(),
+        pinned_only: port.pinned_only_drains.iter().map(|(cluster, drain)| dump((cluster, drain))).collect(),
     });
     OutboundPortDump { port: number, candidates: port.choices.iter().map(|c| candidate(c)).collect(), drain }
 }

@@ -20,7 +20,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::model::foreign::ForeignUpstream;
 use sealane_core::model::service::{
-    FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, TrafficPolicy,
+    FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, TrafficPolicy, allows_tcp_failover,
 };
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::sni::{self, ServerName, SniTarget};
@@ -67,6 +67,7 @@ impl UpstreamBuilder {
             let mut outbound = OutboundPort::new(protocol, choices);
             outbound.cluster_groups = self.cluster_groups(item, &outbound.choices);
             outbound.endpoints = endpoints;
+            outbound.allows_tcp_failover = allows_tcp_failover(&item.import.annotations);
             outbound.request_protocol = app_protocol::RequestProtocol::of(port);
             let import = ImportPort { service: item.import.service.clone(), port: port.port };
             outbound.health = self.port_health(OutboundDestination::Import(import));

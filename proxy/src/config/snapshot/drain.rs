@@ -28,6 +28,10 @@ impl OutboundPort {
         plan: &PortDrain,
         group: impl Fn(&[Arc<UpstreamChoice>]) -> Option<Box<ClusterGroups>>,
     ) {
+        self.pinned_only_drains = plan.pinned_only.clone().into_iter().collect();
+        if plan.clusters.is_empty() {
+            return;
+        }
         let choices_at = |percentile: u8| {
             let choices = self.choices.iter().map(|choice| {
                 let priority = plan.priority(&choice.cluster, choice.priority, percentile);

@@ -7,6 +7,7 @@ use super::{ConfigSnapshot, OutboundPort};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_route::drain::DrainObstacle;
 use sealane_route::table::Backend;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -46,6 +47,8 @@ pub(crate) struct PinnedBackend<'a> {
     pub(crate) cluster: &'a ClusterName,
     /// The share of its rule's calls that is pinned to this cluster, in hundredths of a percent.
     pub(crate) basis_points: u64,
+    /// Whether the policy and the protocol of the route's parent let a drain move those calls.
+    pub(crate) follows_drains: bool,
 }
 
 type Ports = BTreeMap<u16, Arc<OutboundPort>>;
@@ -106,9 +109,16 @@ impl PortOwners {
         let imports = self.imports.values().filter_map(|entry| Some(&entry.built.get()?.ports));
         let local = self.local.values().filter_map(|destination| service_ports(destination));
         let ports = imports.chain(local).flat_map(BTreeMap::values);
-        let matchers = ports.filter_map(|port| port.routing.as_ref()?.matcher.as_ref());
+        let rules = ports.filter_map(|parent| {
+            let routing = parent.routing.as_ref()?;
+            let routes = routing.matcher.as_ref()?.routes();
+            let policy = routing.service.policy.as_ref().map(|policy| &policy.spec);
+            let obstacle =
+                DrainObstacle::restriction(policy, routes.kind.is_http(), parent.allows_tcp_failover);
+            Some(routes.rules.iter().map(move |rule| (rule, obstacle.is_none())))
+        });
         let mut pinned = Vec::new();
-        for rule in matchers.flat_map(|matcher| &matcher.routes().rules) {
+        for (rule, follows_drains) in rules.flatten() {
             let weight_at = |only: Option<&ClusterName>| -> u64 {
                 let backends = rule.backends.iter().filter(|weighted| {
                     only.is_none() || matches!(&weighted.backend, Backend::Import { cluster, .. } if cluster.as_ref() == only)
@@ -121,7 +131,7 @@ impl PortOwners {
                         self.imports.get(service).and_then(|entry| entry.built.get()?.ports.get(port))
                 {
                     let basis_points = weight_at(Some(cluster)) * 10_000 / weight_at(None);
-                    pinned.push(PinnedBackend { port, cluster, basis_points });
+                    pinned.push(PinnedBackend { port, cluster, basis_points, follows_drains });
                 }
             }
         }

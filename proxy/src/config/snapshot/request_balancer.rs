@@ -67,8 +67,8 @@ fn pod_id(choice: &UpstreamChoice, slot: u16, local_pods: &mut BTreeSet<u64>) ->
 }
 
 impl RequestBalancer {
-    /// Lists the pods of a port's candidates.
-    pub(super) fn new(choices: &[Arc<UpstreamChoice>], health: &Arc<PortHealth>) -> Self {
+    /// Lists the pods of a port's candidates. A balancer for pinned calls has its own connection pools.
+    pub(super) fn new(choices: &[Arc<UpstreamChoice>], health: &Arc<PortHealth>, is_pinned: bool) -> Self {
         static SUBSET_SEED: LazyLock<u64> = LazyLock::new(rand::random);
         let (mut targets, mut local_pods) = (Vec::new(), BTreeSet::new());
         for (index, choice) in choices.iter().enumerate() {
@@ -84,7 +84,7 @@ impl RequestBalancer {
                     choice: index,
                     slot,
                     slots,
-                    endpoint,
+                    endpoint: if is_pinned { endpoint.for_pinned_calls() } else { endpoint },
                     pod: pod_id(choice, slot, &mut local_pods),
                     listing_gateway: listing_gateway.cloned(),
                 });

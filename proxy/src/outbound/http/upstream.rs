@@ -169,7 +169,12 @@ async fn connect_with(
     let connection = context.connections.begin(direction(test.as_deref()), Some(&service), from);
     connection.set_usage(ConnectionUsage::Pooled);
     // Clients share the connection, so no client's affinity decides whether a drain closes it.
-    let routed = RoutedTo { backend: None, port: Arc::downgrade(&port.health), affinity_hash: None };
+    let routed = RoutedTo {
+        backend: None,
+        port: Arc::downgrade(&port.health),
+        is_pinned: port.is_pinned,
+        affinity_hash: None,
+    };
     connection.update(|info| info.routed = exit.is_none().then(|| Box::new(routed)));
     on_begin(&connection);
     let target = target.map(|target| &port.balancer().targets[target]);

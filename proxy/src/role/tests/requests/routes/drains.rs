@@ -18,8 +18,24 @@ pub(super) fn drain_of(cluster: &str, keep_percent: u8, close_after: Option<Dura
         (sealane_trust::clock::now(), close_after.map(sealane_trust::clock::millis));
     PortDrain {
         clusters: [(name(cluster), DrainedCluster { keep_percent, since, close_after_ms })].into(),
-        excluded: BTreeSet::new(),
+        ..PortDrain::default()
     }
+}
+
+/// The plan for a port that only `west` exports.
+fn drain_of_sole_exporter(keep_percent: u8) -> PortDrain {
+    PortDrain {
+        pinned_only: drain_of("west", keep_percent, Some(CLOSE_AFTER)).clusters,
+        ..PortDrain::default()
+    }
+}
+
+/// The routing of a route whose first backend is pinned to a cluster.
+fn pinned_to(cluster: &str, route: RoutingObject) -> RoutingItem {
+    let mut routing = routing(&[route], &[]);
+    routing.table.ports.get_mut(&80).unwrap().rules[0].backends[0].backend =
+        Backend::Import { service: service(), port: 80, cluster: Some(name(cluster)) };
+    routing
 }
 
 impl TestMesh {
@@ -29,8 +45,17 @@ impl TestMesh {
         objects: &[RoutingObject],
         drain: Option<PortDrain>,
     ) {
+        self.set_routing_and_drain(candidates, (!objects.is_empty()).then(|| routing(objects, &[])), drain);
+    }
+
+    fn set_routing_and_drain(
+        &mut self,
+        candidates: &[Candidate],
+        routing: Option<RoutingItem>,
+        drain: Option<PortDrain>,
+    ) {
         let ConfigItem::Outbound(item) = outbound(candidates.to_vec()) else { panic!("an import") };
-        let routing = (!objects.is_empty()).then(|| Arc::new(routing(objects, &[])));
+        let routing = routing.map(Arc::new);
         let drains = drain.into_iter().map(|drain| (80, drain)).collect();
         self.chain.client.apply(vec![ConfigItem::Outbound(OutboundItem { routing, drains, ..item })]);
     }
@@ -193,13 +218,8 @@ async fn close_after_closes_only_the_connections_from_before_a_drain_that_lasts(
 async fn close_after_closes_no_connection_while_a_route_keeps_the_calls_at_the_cluster() {
     let (mut mesh, candidates, _pod) = east_and_west().await;
     let pin = |mesh: &mut TestMesh, cluster: &str, drain: Option<PortDrain>| {
-        let mut routing = routing(&[route(ObjectKind::TcpRoute, "{backendRefs: [CART]}")], &[]);
-        routing.table.ports.get_mut(&80).unwrap().rules[0].backends[0].backend =
-            Backend::Import { service: service(), port: 80, cluster: Some(name(cluster)) };
-        let ConfigItem::Outbound(item) = outbound(candidates.clone()) else { panic!("an import") };
-        let (routing, drains) =
-            (Some(Arc::new(routing)), drain.into_iter().map(|drain| (80, drain)).collect());
-        mesh.chain.client.apply(vec![ConfigItem::Outbound(OutboundItem { routing, drains, ..item })]);
+        let routing = pinned_to(cluster, route(ObjectKind::TcpRoute, "{backendRefs: [CART]}"));
+        mesh.set_routing_and_drain(&candidates, Some(routing), drain);
     };
     pin(&mut mesh, "east", None);
     tokio::spawn(cluster_drain::run(Arc::clone(&mesh.chain.client.context)));
@@ -255,4 +275,51 @@ async fn a_long_lived_stream_is_counted_and_closed_after_the_grace_period_withou
     mesh.expect_drain_closes(1).await;
     let edges = mesh.chain.client.context.metrics.requests.take_report().edges;
     assert_eq!(edges.iter().map(|(_, counts)| counts.failures).sum::<u64>(), 0, "{edges:?}");
+}
+
+#[tokio::test]
+async fn close_after_closes_only_the_pinned_connections_to_a_sole_exporter_once_the_route_moves() {
+    let mut mesh = TestMesh::to(named_app("west").await).await;
+    let candidates = mesh.candidates();
+    let pinned_route = |rule| Some(pinned_to("west", route(ObjectKind::TcpRoute, rule)));
+    let (mut direct, _) = mesh.call_opaque().await;
+    mesh.set_routing_and_drain(&candidates, pinned_route("{backendRefs: [CART]}"), None);
+    tokio::spawn(cluster_drain::run(Arc::clone(&mesh.chain.client.context)));
+    let (mut pinned, _) = mesh.call_opaque().await;
+
+    // Plain TCP follows no drain, even if the weights give the cluster less than the kept share.
+    let mut canary = pinned_route("{backendRefs: [CART, CART]}").unwrap();
+    canary.table.ports.get_mut(&80).unwrap().rules[0].backends[1].weight = 999;
+    mesh.set_routing_and_drain(&candidates, Some(canary), Some(drain_of_sole_exporter(1)));
+    settle().await;
+    advance(2 * CLOSE_AFTER).await;
+    assert_eq!(pinned.call(OPAQUE).await, "west");
+
+    mesh.set_drain(&candidates, &[], Some(drain_of_sole_exporter(0)));
+    settle().await;
+    advance(2 * CLOSE_AFTER).await;
+    pinned.expect_closed().await;
+    assert_eq!(direct.call(OPAQUE).await, "west");
+}
+
+#[tokio::test]
+async fn close_after_resets_a_pinned_stream_to_a_sole_exporter_but_not_a_direct_one() {
+    let (mut mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    let candidates = mesh.candidates();
+    tokio::spawn(cluster_drain::run(Arc::clone(&mesh.chain.client.context)));
+    mesh.set_import(candidates.clone(), pinned_to("west", http_route("{backendRefs: [CART]}")));
+    let (mut pinned, _pinned_server) = app.open_stream(&client).await;
+    mesh.set_drain(&candidates, &[], None);
+    let (mut direct, mut direct_server) = app.open_stream(&client).await;
+
+    let mut drain = drain_of_sole_exporter(0);
+    drain.pinned_only.values_mut().for_each(|drain| drain.close_after_ms = Some(0));
+    mesh.set_drain(&candidates, &[], Some(drain));
+    settle().await;
+    advance(Duration::from_secs(3)).await;
+    direct_server.send_to(&mut direct, "before").await;
+    advance(REQUEST_GRACE_PERIOD).await;
+    assert!(read_body(&mut pinned.recv).await.ok().is_none_or(|(_, trailers)| trailers.is_some()));
+    mesh.expect_drain_closes(1).await;
+    direct_server.send_to(&mut direct, "after").await;
 }
