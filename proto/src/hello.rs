@@ -63,6 +63,8 @@ pub const FEATURE_EGRESS_V2: &str = "egress-v2";
 pub const FEATURE_CLUSTER_ADDRESSES: &str = "cluster-addresses";
 /// The agent or the proxy moves calls away from drained clusters.
 pub const FEATURE_DRAINS: &str = "drains";
+/// The agent pools `HealthReport`s, or the proxy follows `HealthAdvice`.
+pub const FEATURE_HEALTH_ADVICE: &str = "health-advice";
 /// The agent or the proxy refuses identities outside their cluster's identity grant.
 pub const FEATURE_IDENTITY_GRANTS: &str = "identity-grants";
 /// The agent accepts equal copies of routes, and reports its AccessPolicies with each export. A server announces it once its
