@@ -121,7 +121,7 @@ sections:
         kind: annotation
         objects: ServiceExport
         values: "`enabled`, `disabled` (default)"
-        description: Lets a [drain](drains.md) move plain TCP connections to a cluster of a lower priority. The oldest export decides.
+        description: Lets a [drain](drains.md), or [pods that do not answer](connections.md#pods-that-accept-and-do-not-answer), move plain TCP connections to a lower priority. The oldest export decides.
       - name: require-policy
         kind: annotation
         objects: ServiceExport
