@@ -8,7 +8,8 @@
 //! - `app`, `args`: wiring, startup and shutdown; the command line.
 //! - `uplink`: the two streams to the servers: it sends the catalog and receives the view; `uplink::config_changes` reports
 //!   changes of routes and policies.
-//! - `proxy_api`: the gRPC API that sends proxies their configuration, and the local addresses that each has subscribed to.
+//! - `proxy_api`: the gRPC API that sends proxies their configuration, the local addresses that each has subscribed to, and
+//!   health advice.
 //! - `dns`: a thin DNS server around a zone, which is a pure value made from the view.
 //! - `health`: health checks of gateways, sidecars and peer clusters; after a start, `health::proxy_reconnect` delays new
 //!   Services until the proxies are back.

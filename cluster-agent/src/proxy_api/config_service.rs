@@ -5,10 +5,12 @@
 
 mod authorizers;
 mod egress;
+mod health_advice;
 mod ingress;
 mod role;
 
 use super::cluster_addresses::{AddressSubscriber, PublishedAddresses};
+use super::health_advice::{AdviceRegistry, AdviceSubscriber};
 use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
 use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
@@ -100,6 +102,8 @@ pub struct ConfigService {
     pub telemetry: wire::Telemetry,
     /// The proxies' connection stats.
     pub connection_stats: ProxyStatsCollector,
+    /// Pools the proxies' health reports into advice.
+    pub health_advice: AdviceRegistry,
     /// Ends all configuration streams when cancelled.
     pub stop: CancellationToken,
     /// The counter for connection IDs.
@@ -316,11 +320,13 @@ impl ConfigService {
             // Ignore a send error: the receiver is dropped only when the agent stops.
             let _ = self.probes.send(LaneEvent::Join(reporter)).await;
         }
+        let advice = self.subscribe_to_advice(&proxy);
         let ended = tokio::select! {
             () = self.stop.cancelled() => Err(Refusal::unavailable("the agent is stopping")),
-            ended = self.send_config(&proxy, &sender) => ended,
-            ended = self.receive_reports(&proxy, requests) => ended,
+            ended = self.send_replies(&proxy, advice.as_ref(), &sender) => ended,
+            ended = self.receive_reports(&proxy, advice.as_ref(), requests) => ended,
         };
+        drop(advice);
         if let Err(refusal) = ended {
             tracing::info!(
                 proxy = proxy.id,
@@ -365,13 +371,28 @@ impl ConfigService {
         Some(locality)
     }
 
+    async fn send_replies(
+        &self,
+        proxy: &ConnectedProxy,
+        advice: Option<&AdviceSubscriber>,
+        sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
+    ) -> Result<(), Refusal> {
+        let Some(locality) = self.send_welcome(proxy, sender).await else { return Ok(()) };
+        tokio::select! {
+            // A new proxy gets the current advice before the delta that makes it ready.
+            biased;
+            () = health_advice::send(advice, sender) => Ok(()),
+            ended = self.send_config(proxy, locality, sender) => ended,
+        }
+    }
+
     async fn send_config(
         &self,
         proxy: &ConnectedProxy,
+        locality: Locality,
         sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
     ) -> Result<(), Refusal> {
         let mut common = self.common.clone();
-        let Some(locality) = self.send_welcome(proxy, sender).await else { return Ok(()) };
         let mut last_sent =
             SentRoutes::new(proxy.role.clone(), role::namespace_of(&proxy.spiffe_id), &proxy.hello);
         let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
@@ -592,6 +613,7 @@ impl ConfigService {
             hello::FEATURE_DENY_RULES,
             hello::FEATURE_EGRESS,
             hello::FEATURE_IDENTITY_GRANTS,
+            hello::FEATURE_HEALTH_ADVICE,
         ];
         hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {
@@ -608,6 +630,7 @@ impl ConfigService {
     async fn receive_reports(
         &self,
         proxy: &ConnectedProxy,
+        advice: Option<&AdviceSubscriber>,
         mut requests: Streaming<wire::ProxyRequest>,
     ) -> Result<(), Refusal> {
         let (workload, pod) = match &proxy.role {
@@ -628,6 +651,7 @@ impl ConfigService {
                 Some(Request::Calls(report)) => {
                     self.connection_stats.record_calls(reporting, &mut call_reporter, report, &index());
                 }
+                Some(Request::Health(report)) => self.on_health_report(proxy, advice, report),
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
                 Some(Request::Answer(answer)) => self.proxies.on_answer(proxy.id, answer),
                 Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("duplicate hello")),

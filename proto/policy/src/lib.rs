@@ -6,6 +6,7 @@
 //! This is not part of `sealane-proto`, so that the generated code and `sealane-route` build in parallel.
 
 pub mod drain;
+pub mod health_advice;
 
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;

@@ -128,6 +128,7 @@ impl Proxies {
             refuse_unknown: agent.args.mesh_unknown_destinations == UnknownDestinations::Refuse,
             telemetry: agent.args.telemetry.for_proxies(),
             connection_stats: self.connection_stats.clone(),
+            health_advice: Default::default(),
             stop: agent.stop.clone(),
             connections: Arc::new(AtomicU64::new(1)),
         }

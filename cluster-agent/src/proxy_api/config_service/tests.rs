@@ -3,6 +3,7 @@
 mod authorizers;
 mod cluster_addresses;
 mod egress;
+mod health_advice;
 mod ingress;
 mod local_calls;
 mod token_keys;
@@ -131,8 +132,7 @@ impl ConfigServiceFixture {
             catalog(&[("shop/cart", shard(&["cart-0"]))]),
         );
         let common = watch::Sender::new(Some(Arc::new(world.build(&SharedProxyConfig::default()))));
-        let (probes_to, probes) = mpsc::channel(PROBE_QUEUE_CAPACITY);
-        let stop = CancellationToken::new();
+        let ((probes_to, probes), stop) = (mpsc::channel(PROBE_QUEUE_CAPACITY), CancellationToken::new());
         let (ingress, origins, drain) =
             (watch::Sender::default(), watch::Sender::default(), watch::Sender::default());
         let index = index_with_cart_pod();
@@ -164,6 +164,7 @@ impl ConfigServiceFixture {
             refuse_unknown: false,
             telemetry: Default::default(),
             connection_stats: summaries.connection_stats.clone(),
+            health_advice: AdviceRegistry::default(),
             stop: stop.clone(),
             connections: Arc::default(),
         };
