@@ -7,3 +7,11 @@ pub mod forge;
 pub mod impostor;
 pub mod power;
 pub mod shim;
+
+use std::hash::{BuildHasher, RandomState};
+
+/// A random number from 0 to `bound - 1`.
+#[must_use]
+pub fn random_below(bound: u64) -> u64 {
+    RandomState::new().hash_one(bound) % bound
+}

@@ -5,6 +5,7 @@ pub mod canary;
 pub mod chain;
 pub mod dns;
 pub mod federation_root;
+pub mod gray_failures;
 pub mod http_mesh;
 pub mod liveness;
 pub mod route_commands;

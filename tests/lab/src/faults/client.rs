@@ -32,6 +32,8 @@ pub enum Protocol {
     Http1,
     /// Unary calls on one HTTP/2 connection.
     Grpc,
+    /// A new connection for each GET request, to a port that the proxies relay as plain TCP.
+    Tcp,
 }
 
 /// How a request ended for the client.
@@ -86,8 +88,10 @@ impl RecordingClient {
     pub fn new(address: SocketAddr, protocol: Protocol, timeout: Duration) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        let pool =
-            Client::builder(TokioExecutor::new()).http2_only(protocol == Protocol::Grpc).build(connector);
+        let pool = Client::builder(TokioExecutor::new())
+            .http2_only(protocol == Protocol::Grpc)
+            .pool_max_idle_per_host(if protocol == Protocol::Tcp { 0 } else { usize::MAX })
+            .build(connector);
         RecordingClient { pool, address, protocol, timeout, concurrency_limit: None, queue: Mutex::new(()) }
     }
 
@@ -133,7 +137,7 @@ impl RecordingClient {
             request = request.header(name, value);
         }
         let request = match self.protocol {
-            Protocol::Http1 => request.body(Body::empty())?,
+            Protocol::Http1 | Protocol::Tcp => request.body(Body::empty())?,
             Protocol::Grpc => request
                 .method("POST")
                 .header(CONTENT_TYPE, "application/grpc")
@@ -148,7 +152,7 @@ impl RecordingClient {
         let body = body.collect().await?;
         let grpc_status = body.trailers().unwrap_or(&head.headers).get("grpc-status");
         Ok(match (head.status.as_u16(), self.protocol, grpc_status) {
-            (200, Protocol::Http1, _) => ClientOutcome::Success,
+            (200, Protocol::Http1 | Protocol::Tcp, _) => ClientOutcome::Success,
             (200, Protocol::Grpc, Some(status)) if status == "0" => ClientOutcome::Success,
             (200, Protocol::Grpc, Some(status)) => ClientOutcome::GrpcStatus(status.to_str()?.parse()?),
             (200, Protocol::Grpc, None) => ClientOutcome::Broken,
@@ -159,8 +163,16 @@ impl RecordingClient {
 
 /// Starts a numbered request at every [`REQUEST_INTERVAL`], without waiting for responses. Yields the results in the order of
 /// the requests. A late tick is skipped, so a busy machine sends no bursts.
-pub fn open_loop<'a, F: Future + 'a>(mut send: impl FnMut(usize) -> F + 'a) -> LocalBoxStream<'a, F::Output> {
-    let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
+pub fn open_loop<'a, F: Future + 'a>(send: impl FnMut(usize) -> F + 'a) -> LocalBoxStream<'a, F::Output> {
+    open_loop_every(REQUEST_INTERVAL, send)
+}
+
+/// An [`open_loop`] with this time between two requests.
+pub fn open_loop_every<'a, F: Future + 'a>(
+    interval: Duration,
+    mut send: impl FnMut(usize) -> F + 'a,
+) -> LocalBoxStream<'a, F::Output> {
+    let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     IntervalStream::new(ticks)
         .enumerate()
