@@ -1,7 +1,9 @@
 //! Turns the requests of each row into failed requests and seconds to recovery.
 
-use super::{STANDBY_PODS, cases};
+use super::{FailureCase, STANDBY_PODS};
+use crate::outliers::{NOT_MEASURED, note_errors};
 use crate::report::{BenchReport, ReportTable};
+use anyhow::Result;
 use sealane_tests::third_party::envoy;
 use std::time::Duration;
 
@@ -16,11 +18,12 @@ pub(super) struct Sample {
     pub(super) is_failure: bool,
 }
 
-/// Adds the results. Each product has the samples of each row, in the order of [`cases`].
+/// Adds the results. Each product has the samples of each row, in the order of `cases`.
 pub(super) fn add_to(
     report: &mut BenchReport,
-    of_sealane: &[Vec<Sample>],
-    of_envoy: &[Vec<Sample>],
+    cases: &[FailureCase],
+    of_sealane: &[Result<Vec<Sample>>],
+    of_envoy: &[Result<Vec<Sample>>],
     duration: Duration,
 ) {
     let periods = [duration / 2, duration];
@@ -29,24 +32,28 @@ pub(super) fn add_to(
         format!("Two values are Sealane / {}. A standby has {STANDBY_PODS} healthy pods.", envoy::name());
     let mut table =
         ReportTable::new(&caption, &["failing pods", "failure", &half, &whole, "seconds to recovery"]);
-    let rows = || of_sealane.iter().zip(of_envoy);
-    for (case, (own, other)) in cases().zip(rows()) {
-        let [half, whole] =
-            periods.map(|period| format!("{} / {}", failed(own, period), failed(other, period)));
-        let seconds = [own, other].map(|samples| {
+    let mut fewer = 0;
+    for (case, (own, other)) in cases.iter().zip(of_sealane.iter().zip(of_envoy)) {
+        note_errors(report, &case.name(), [own, other]);
+        let cell = |text: &dyn Fn(&[Sample]) -> String| {
+            [own, other].map(|samples| samples.as_deref().map_or(NOT_MEASURED.into(), text)).join(" / ")
+        };
+        let [half, whole] = periods.map(|period| cell(&|samples| failed(samples, period).to_string()));
+        let seconds = cell(&|samples| {
             recovery(samples).map_or("none".into(), |time| format!("{:.1}", time.as_secs_f64()))
         });
-        let pods = format!("{} of {}", case.failing_pods, case.primary_pods);
-        table.rows.push(vec![pods, case.title.into(), half, whole, seconds.join(" / ")]);
+        table.rows.push(vec![case.pods(), case.title.into(), half, whole, seconds]);
+        if let (Ok(own), Ok(other)) = (own, other) {
+            fewer += usize::from(failed(own, duration) < failed(other, duration));
+        }
     }
-    let fewer = rows().filter(|(own, other)| failed(own, duration) < failed(other, duration)).count();
     report
         .ratios
         .push(format!("Sealane fails fewer requests than Envoy in {fewer} of {} rows", table.rows.len()));
     report.tables.push(table);
-    let sent = || of_sealane.iter().chain(of_envoy).map(Vec::len);
+    let sent = || of_sealane.iter().chain(of_envoy).flatten().map(Vec::len);
     report.notes.push(format!(
-        "Each client sent {} to {} requests.",
+        "Each client of the failing pods sent {} to {} requests.",
         sent().min().unwrap_or(0),
         sent().max().unwrap_or(0)
     ));
