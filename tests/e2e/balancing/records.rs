@@ -8,10 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The prefix of the names of the first priority's pods.
-pub(super) const PRIMARY: &str = "primary";
-/// The prefix of the names of the second priority's pods.
-pub(super) const STANDBY: &str = "standby";
+pub(super) use sealane_lab::fixtures::balancing::{PRIMARY, STANDBY};
 
 /// A wait ends after this many requests, so a busy machine gets more time.
 const MAX_REQUESTS: usize = 600;
