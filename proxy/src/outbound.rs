@@ -16,8 +16,10 @@ pub(crate) mod call;
 pub(crate) mod capture;
 pub(crate) mod cluster_drain;
 mod connect;
+mod connection_attempt;
 pub(crate) mod connection_route;
 pub(crate) mod egress;
+mod ejections;
 pub(crate) mod endpoint_watch;
 pub(crate) mod exit;
 mod failure;
@@ -35,6 +37,7 @@ mod upstream;
 
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
@@ -48,6 +51,7 @@ use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::read_hello::HelloReadError;
 use call::OutboundCall;
 use connect::{ConnectAttempts, record_success};
+use connection_attempt::{ConnectionAttempt, observe};
 use connection_route::{ConnectionRoute, ConnectionRouteError, read_server_name};
 use egress::service_endpoint;
 use failure::RelayFailure;
@@ -184,6 +188,7 @@ pub(crate) async fn proxy_opaque(
     connection: ConnectionGuard,
 ) {
     let mut attempts = ConnectAttempts::new(call);
+    let mut attempt = ConnectionAttempt::begin(context, &mut attempts, &connection);
     loop {
         let next = match until(attempts.next(context, &connection), wait_client_reset(client.socket())).await
         {
@@ -192,23 +197,31 @@ pub(crate) async fn proxy_opaque(
         };
         // Of the peer's details keep only the address, so that the connection's future stays small.
         let next = next.map(|(opened, choice, dial)| {
+            attempt = attempt.take().and_then(|attempt| attempt.connected(choice, &opened));
             (opened.upstream, opened.lease, opened.reached.address, choice, dial)
         });
         let Some((upstream, _lease, address, choice, dial)) = next else {
             reset_on_drop(client.socket());
             return connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         };
-        let carried =
-            relay_upstream(context, call, client, upstream, DialTarget { choice, dial }, &connection, replay)
-                .await;
-        let Err(RelayFailure { decision, verdict, why, reason }) = carried else {
+        let carried = observe(
+            attempt.take(),
+            relay_upstream(context, call, client, upstream, DialTarget { choice, dial }, &connection, replay),
+        )
+        .await;
+        let Err(RelayFailure { decision, verdict, why, reason, reset_by }) = carried else {
             return connection.end(ConnectionResult::Closed, "");
         };
         let failure = reason.map(|reason| ConnectFailure::new(reason, &why).at(address));
         if let (Some(failure), RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail) =
             (&failure, decision)
         {
-            attempts.eject_and_record(context, choice, &why, failure.clone());
+            // One pod that resets its connections must not eject a gateway with other pods.
+            if reset_by.is_some() && endpoint_count(choice, call.choices) > 1 {
+                attempts.record_failure(choice, &why, failure.clone());
+            } else {
+                attempts.eject_and_record(context, choice, &why, failure.clone());
+            }
         }
         match decision {
             RetryDecision::EjectAndRetry => {}

@@ -1,6 +1,6 @@
 //! The health of each address of a gateway's DNS name, so that calls try failed addresses last.
 
-use super::{EjectionState, EndpointHealth};
+use sealane_balance::{EjectionState, EndpointHealth};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 //!
 //! A meshed proxy has one client, its own pod. So there is one entry for each Service port.
 
-use super::picker::{CandidateState, PickSeed, pick};
+use sealane_balance::connection_picker::{CandidateState, PickSeed, pick};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -82,15 +82,14 @@ impl ClientAffinity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::balance::EjectionState;
-    use sealane_core::model::service::FailoverPriority;
+    use sealane_balance::EjectionState;
     use std::ops::Range;
 
     #[test]
     fn client_keeps_its_pod_until_it_is_idle_or_the_pod_is_gone() {
         let (mut table, start) = (AffinityTable::default(), Instant::now());
         let mut call = |pods: Range<u64>, second| {
-            let (priority, state) = ((0, FailoverPriority::First), EjectionState::Healthy);
+            let (priority, state) = ((0, 0), EjectionState::Healthy);
             let pods = pods.map(|affinity_hash| CandidateState {
                 priority,
                 weight: 1,

@@ -4,7 +4,7 @@
 //! A probe repeats the connection attempt that got no response, without carrying a call. An application sees one empty
 //! connection when its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it cheaply.
 
-use super::{EjectionState, EndpointHealth};
+use sealane_balance::{EjectionState, EndpointHealth};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
 use std::time::Duration;

@@ -19,10 +19,9 @@ use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimit;
+use crate::balance::PreauthLimiter;
 use crate::balance::client_affinity::ClientAffinity;
 use crate::balance::hello_limit::ClientHelloLimiter;
-use crate::balance::picker::CandidateState;
-use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::{AppProtocol, RequestProtocol};
 use crate::config::cluster_addresses::ClusterAddresses;
 use crate::config::exit::ExitConfig;
@@ -35,14 +34,15 @@ use crate::tls::backend::BackendTlsClient;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
 use address_index::AddressIndex;
 use arc_swap::ArcSwap;
-use cluster_groups::ClusterGroups;
+use cluster_groups::{ClusterGroups, SpillCause};
 use drain::DrainViews;
 use imbl::OrdMap;
 use imports::ImportTable;
 use local::{LocalDestination, MeshConfig};
-use request_balancer::RequestBalancer;
+use request_balancer::PortBalancer;
 use routing::PortRouting;
-use sealane_balance::PortHealth;
+use sealane_balance::connection_picker::CandidateState;
+use sealane_balance::{EndpointHealth, FailoverScope, PortHealth};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
@@ -155,9 +155,9 @@ pub(crate) struct OutboundPort {
     pub(crate) choices: Vec<Arc<UpstreamChoice>>,
     /// For each endpoint with its own gateway port, the upstream choices that reach only that endpoint.
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
-    /// The request load balancer, which is built at the first HTTP request.
-    balancer: OnceLock<Box<RequestBalancer>>,
-    /// What requests have shown about the pods. It survives config changes, and the port's views share it.
+    /// The load balancer, which is built at the first request or connection.
+    balancer: OnceLock<Box<PortBalancer>>,
+    /// What requests and connections have shown about the pods. It survives config changes, and the port's views share it.
     pub(crate) health: Arc<PortHealth>,
     /// Set for a local Service with `sessionAffinity: ClientIP`.
     pub(crate) client_affinity: Option<Box<ClientAffinity>>,
@@ -250,6 +250,15 @@ impl OutboundPort {
             .unwrap_or(true)
     }
 
+    /// Where the outcomes of TCP connections may move new ones. Ask the whole port, because its views have no policy.
+    pub(crate) fn tcp_failover_scope(&self) -> FailoverScope {
+        if self.allows_tcp_failover && self.fails_over_on_errors() {
+            FailoverScope::AnyCluster
+        } else {
+            FailoverScope::FirstPriority
+        }
+    }
+
     /// The view of the port that has only one cluster's candidates. The agent has applied the drains to the route that names it.
     pub(crate) fn of_cluster(&self, cluster: &ClusterName) -> Arc<Self> {
         // Ignore poisoning: no update under this lock can be left half done.
@@ -271,8 +280,26 @@ impl OutboundPort {
         self.view(ranked.collect())
     }
 
-    /// The view of the port for one connection or request. `draw` returns a uniformly random number for each purpose.
+    /// The view of the port for one request. `draw` returns a uniformly random number for each purpose.
     pub(crate) fn for_call(self: Arc<Self>, draw: impl Fn(DrawPurpose) -> u32) -> Arc<Self> {
+        self.pick_view(SpillCause::AnyFailure, draw)
+    }
+
+    /// Like [`Self::for_call`], for a TCP connection.
+    pub(crate) fn for_connection(
+        self: Arc<Self>,
+        scope: FailoverScope,
+        draw: impl Fn(DrawPurpose) -> u32,
+    ) -> Arc<Self> {
+        let cause = if scope == FailoverScope::AnyCluster {
+            SpillCause::AnyFailure
+        } else {
+            SpillCause::ConnectFailure
+        };
+        self.pick_view(cause, draw)
+    }
+
+    fn pick_view(self: Arc<Self>, cause: SpillCause, draw: impl Fn(DrawPurpose) -> u32) -> Arc<Self> {
         let kept = self
             .drain
             .as_ref()
@@ -280,18 +307,23 @@ impl OutboundPort {
         let port = kept.inspect(|_| self.prune_health()).unwrap_or(self);
         let view = port.cluster_groups.as_ref().and_then(|groups| {
             groups
-                .pick(&port, draw(DrawPurpose::ClusterGroup), sealane_runtime::monotonic_clock::now_ms())
+                .pick(
+                    &port,
+                    cause,
+                    draw(DrawPurpose::ClusterGroup),
+                    sealane_runtime::monotonic_clock::now_ms(),
+                )
                 .cloned()
         });
         view.unwrap_or(port)
     }
 
-    /// The request load balancer over the candidates.
-    pub(crate) fn balancer(&self) -> &RequestBalancer {
+    /// The load balancer over the candidates.
+    pub(crate) fn balancer(&self) -> &PortBalancer {
         self.balancer.get_or_init(|| {
-            let balancer = RequestBalancer::new(&self.choices, &self.health, self.is_pinned);
+            let balancer = PortBalancer::new(&self.choices, &self.health, self.is_pinned);
             if !self.is_view {
-                balancer.pods.prune_health();
+                balancer.pods.sync_health(sealane_runtime::monotonic_clock::now_ms());
             }
             Box::new(balancer)
         })
@@ -538,8 +570,8 @@ impl UpstreamChoice {
     }
 
     /// The candidate's place in the failover order.
-    pub(crate) fn order(&self) -> (u32, FailoverPriority) {
-        (self.rank, self.priority)
+    pub(crate) fn order(&self) -> (u32, u8) {
+        (self.rank, self.priority as u8)
     }
 
     /// Whether the gateway picks the endpoint on this route.

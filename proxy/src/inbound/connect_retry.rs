@@ -4,8 +4,6 @@
 //! Outlier detection: a backend is ejected if it fails, or if a later attempt to another backend answers first. The calling
 //! code records success, because a proxy that accepts connections may have a dead application.
 
-use crate::balance::EjectionState;
-use crate::balance::picker::{self, pick_backend};
 use crate::balance::retry::is_local_exhaustion;
 use crate::config::snapshot::Backend;
 use crate::context::ProxyContext;
@@ -15,6 +13,8 @@ use crate::timeouts::{
     SIDECAR_TIMEOUT,
 };
 use crate::tls;
+use sealane_balance::EjectionState;
+use sealane_balance::connection_picker::{BackendState, pick_backend};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
 use sealane_runtime::monotonic_clock::now_ms;
@@ -227,8 +227,8 @@ impl<'a> BackendAttempts<'a> {
     fn pick(&mut self) -> Option<&'a Arc<Backend>> {
         self.attempts_left = self.attempts_left.checked_sub(1)?;
         let now = now_ms();
-        let states: Vec<picker::BackendState> = (self.backends.iter().zip(&self.tried))
-            .map(|(backend, tried)| picker::BackendState {
+        let states: Vec<BackendState> = (self.backends.iter().zip(&self.tried))
+            .map(|(backend, tried)| BackendState {
                 state: backend.health.state(now),
                 load: backend.load.load(Ordering::Relaxed),
                 tried: *tried,

@@ -1,7 +1,7 @@
 //! Whether an ingress can serve, for the health checks of load balancers. Pure.
 
-use crate::balance::EjectionState;
 use crate::config::snapshot::{ConfigSnapshot, UpstreamChoice};
+use sealane_balance::EjectionState;
 use sealane_ingress::config::{Listener, ListenerProtocol};
 use sealane_ingress::hostname::HostPattern;
 use sealane_route::table::{Backend, Rule};

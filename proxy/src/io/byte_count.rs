@@ -3,7 +3,7 @@
 use prometheus_client::metrics::counter::Counter;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The live byte counters of one connection.
 #[derive(Debug)]
@@ -12,6 +12,8 @@ pub(crate) struct ByteCounters {
     received: AtomicU64,
     /// When the peer sent EOF, in milliseconds.
     peer_eof: OnceLock<u64>,
+    /// Whether the application sent EOF before the peer did.
+    is_closed_locally_first: AtomicBool,
     sent_metric: Counter,
     received_metric: Counter,
 }
@@ -20,7 +22,14 @@ impl ByteCounters {
     /// Creates byte counters that start at zero, and that also add every byte to these metrics.
     pub(crate) fn new(sent_metric: Counter, received_metric: Counter) -> Self {
         let (sent, received) = (AtomicU64::new(0), AtomicU64::new(0));
-        ByteCounters { sent, received, peer_eof: OnceLock::new(), sent_metric, received_metric }
+        ByteCounters {
+            sent,
+            received,
+            peer_eof: OnceLock::new(),
+            is_closed_locally_first: AtomicBool::new(false),
+            sent_metric,
+            received_metric,
+        }
     }
 
     /// When the peer sent EOF, in milliseconds.
@@ -43,6 +52,16 @@ impl ByteCounters {
     /// Records that the peer closed its direction, because it finished or gave up.
     pub(crate) fn peer_eof(&self) {
         self.peer_eof.get_or_init(now_ms);
+    }
+
+    /// Records that the application closed its direction.
+    pub(crate) fn local_eof(&self) {
+        self.is_closed_locally_first.fetch_or(self.eof_at().is_none(), Ordering::Relaxed);
+    }
+
+    /// Whether the application has sent EOF, and did so before the peer.
+    pub(crate) fn is_closed_locally_first(&self) -> bool {
+        self.is_closed_locally_first.load(Ordering::Relaxed)
     }
 
     /// The bytes sent and received so far.

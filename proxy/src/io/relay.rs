@@ -263,7 +263,10 @@ impl UploadState {
                             replay.record(filled.rest());
                             UploadState::Writing(filled)
                         }
-                        None if eof == PlainEof::Genuine => UploadState::Closing,
+                        None if eof == PlainEof::Genuine => {
+                            traffic.local_eof();
+                            UploadState::Closing
+                        }
                         None => {
                             return Poll::Ready(Err(relay_error(RelaySide::Plain)(
                                 io::ErrorKind::ConnectionReset.into(),

@@ -18,6 +18,7 @@ pub(super) async fn handshake(upstream: Upstream, tls: &BackendTlsClient) -> Res
         verdict: ConnectionResult::Refused,
         why: format!("BackendTLSPolicy {}: {cause}", tls.policy.policy),
         reason: Some(CallFailureReason::Broken),
+        reset_by: None,
     };
     let settings = tls.handshake_settings(BackendProtocol::Opaque).await;
     let (config, name) = settings.map_err(|error| failure(RetryDecision::Fail, error.to_string()))?;

@@ -1,5 +1,6 @@
 //! Who makes an outbound call, and with which identity. A gateway calls for pods without a proxy, with delegated certificates.
 
+use super::connection_route::ConnectionRoute;
 use super::egress::service_endpoint;
 use super::migration;
 use super::test_observer::TestCallObserver;
@@ -23,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct OutboundCall<'a> {
     /// The upstream candidates to choose from.
     pub(crate) choices: &'a [Arc<UpstreamChoice>],
+    /// The route of a TCP connection, whose port's load balancer picks among the candidates.
+    pub(crate) route: Option<&'a ConnectionRoute>,
     /// The client's affinity, if it has one.
     pub(crate) client: Option<CallAffinity>,
     /// The pod for which a gateway calls. `None` in a sidecar.
@@ -92,7 +95,20 @@ pub(super) fn pool_key(context: &ProxyContext, delegated: Option<&DelegatedCalle
     PoolKey { origin: delegated.and_then(|delegated| delegated.source), certificate: identity.certified() }
 }
 
-impl OutboundCall<'_> {
+impl<'call> OutboundCall<'call> {
+    /// A call to these candidates under the proxy's own identity.
+    pub(crate) fn new(choices: &'call [Arc<UpstreamChoice>]) -> Self {
+        OutboundCall {
+            choices,
+            route: None,
+            client: None,
+            delegated: None,
+            test: None,
+            backend_tls: None,
+            exit: None,
+        }
+    }
+
     /// The identity presented to peers.
     pub(super) fn identity<'a>(&'a self, context: &'a ProxyContext) -> &'a TlsIdentity {
         self.delegated.as_ref().map_or(&context.identity, |delegated| &delegated.identity)

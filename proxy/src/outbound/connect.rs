@@ -10,18 +10,19 @@ use super::egress::service_endpoint;
 use super::failure::describe_dial_error;
 use super::probe;
 use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
-use crate::balance::EjectionState;
-use crate::balance::picker::{CandidateState, PickSeed, pick, pick_pod};
+use crate::config::snapshot::request_balancer::RequestTarget;
 use crate::config::snapshot::{DialConfig, UpstreamChoice, UpstreamRoute};
 use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::PeerStream;
-use crate::session::pool::RemotePeer;
+use crate::session::pool::{RemotePeer, SlotLease};
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::ConnectionPath;
 use crate::timeouts::{CALL_TIMEOUT, CALLER_HEDGE_DELAY, CANDIDATE_TIMEOUT, SILENT_CANDIDATE_TIMEOUT};
 use crate::tls;
 use crate::tls::client::DialError;
+use sealane_balance::EjectionState;
+use sealane_balance::connection_picker::{CandidateState, PickSeed, pick, pick_pod};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::net::sni::ServerName;
 use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
@@ -40,9 +41,9 @@ pub(super) const NO_ENDPOINTS_MESSAGE: &str = "this cluster has no route to any 
 
 /// The connect attempts of one connection: retries, hedging and their results.
 pub(super) struct ConnectAttempts<'a> {
-    call: &'a OutboundCall<'a>,
-    tried: Vec<bool>,
-    count: usize,
+    pub(super) call: &'a OutboundCall<'a>,
+    tried: Box<[bool]>,
+    count: u8,
     /// The start time of the attempt that connected last.
     pub(super) began: u64,
     deadline: Instant,
@@ -51,8 +52,16 @@ pub(super) struct ConnectAttempts<'a> {
     /// Whether a pooled session refused the stream. Other pooled sessions may be just as stale, so the next attempt opens a
     /// new session.
     pub(super) needs_new_session: bool,
-    /// The candidate and the gateway slot to try first, as picked by the request load balancer.
-    pub(super) preferred: Option<(usize, u16)>,
+    /// Boxed, so that an open connection does not need its memory.
+    preferred: Option<Box<PreferredTarget>>,
+}
+
+/// The candidate and the gateway slot to try first, as picked by the port's load balancer.
+struct PreferredTarget {
+    choice: usize,
+    slot: u16,
+    /// Counts the connection against the slot until it has its own lease, so that a burst of connections spreads evenly.
+    _reservation: Option<SlotLease>,
 }
 
 /// An upstream candidate that has a valid dial configuration.
@@ -86,7 +95,7 @@ impl<'a> ConnectAttempts<'a> {
     pub(super) fn new(call: &'a OutboundCall<'a>) -> Self {
         let choices = call.choices;
         // Mark candidates without a valid dial configuration as already tried, so that they are never picked.
-        let tried: Vec<bool> = choices.iter().map(|c| c.dial.is_err()).collect();
+        let tried: Box<[bool]> = choices.iter().map(|c| c.dial.is_err()).collect();
         let mut reasons = String::new();
         for choice in choices {
             if let Err(unusable) = &choice.dial {
@@ -114,6 +123,15 @@ impl<'a> ConnectAttempts<'a> {
         }
     }
 
+    /// Makes the first attempt go to this target.
+    pub(super) fn prefer(&mut self, target: &RequestTarget, reservation: Option<SlotLease>) {
+        self.preferred = Some(Box::new(PreferredTarget {
+            choice: target.choice,
+            slot: target.slot,
+            _reservation: reservation,
+        }));
+    }
+
     /// Connects to the next candidate that responds; `None` if none is left.
     pub(super) async fn next(
         &mut self,
@@ -121,7 +139,7 @@ impl<'a> ConnectAttempts<'a> {
         connection: &ConnectionGuard,
     ) -> Option<(OpenedUpstream, &'a UpstreamChoice, &'a DialConfig)> {
         let (opened, DialCandidate { choice, dial, .. }) = loop {
-            let preferred = self.take_preferred();
+            let preferred = self.claim_preferred();
             let (candidate, prepared) = self.prepare(context, connection, preferred).await?;
             let (opened, candidate) = match prepared {
                 PreparedAttempt::Ready(opened) => (opened, candidate),
@@ -157,7 +175,7 @@ impl<'a> ConnectAttempts<'a> {
         connection: &ConnectionGuard,
         preselected: Option<(DialCandidate<'a>, PoolPolicy)>,
     ) -> Option<(DialCandidate<'a>, PreparedAttempt)> {
-        if self.count >= MAX_ATTEMPTS || Instant::now() >= self.deadline {
+        if usize::from(self.count) >= MAX_ATTEMPTS || Instant::now() >= self.deadline {
             return None;
         }
         let policy = if self.needs_new_session { PoolPolicy::Bypass(None) } else { PoolPolicy::Reuse };
@@ -165,6 +183,7 @@ impl<'a> ConnectAttempts<'a> {
         self.count += 1;
         let target = DialTarget { choice: candidate.choice, dial: candidate.dial };
         let prepared = upstream::prepare(context, self.call, connection, target, policy).await;
+        self.preferred = None;
         Some((candidate, prepared))
     }
 
@@ -375,8 +394,8 @@ impl<'a> ConnectAttempts<'a> {
         }
     }
 
-    fn take_preferred(&mut self) -> Option<(DialCandidate<'a>, PoolPolicy)> {
-        let (index, slot) = self.preferred.take()?;
+    fn claim_preferred(&mut self) -> Option<(DialCandidate<'a>, PoolPolicy)> {
+        let PreferredTarget { choice: index, slot, .. } = **self.preferred.as_ref()?;
         let choice = self.call.choices.get(index)?;
         (self.tried[index], self.began) = (true, now_ms());
         // If the candidate is half-open, this attempt is its trial.
@@ -386,7 +405,7 @@ impl<'a> ConnectAttempts<'a> {
 
     fn choose(&mut self) -> Option<DialCandidate<'a>> {
         // Keep the last attempt for the cluster IP, so that many stale endpoints cannot use up the retry limit.
-        if self.count + 1 == MAX_ATTEMPTS
+        if usize::from(self.count) + 1 == MAX_ATTEMPTS
             && let Some((index, choice)) = self.call.choices.iter().enumerate().next_back()
             && let (UpstreamRoute::ClusterIp(_), Ok(dial), false) =
                 (&choice.via, &choice.dial, self.tried[index])
@@ -396,22 +415,9 @@ impl<'a> ConnectAttempts<'a> {
         }
         loop {
             let now = now_ms();
-            let mut states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
-                .map(|(c, tried)| CandidateState { tried: *tried, ..c.candidate_state(now) })
-                .collect();
-            // A client with affinity tries a second endpoint by its hash, so that it keeps that one.
-            let max_endpoints = if self.call.client.is_some() { 2 } else { 1 };
-            gateway_routes::restrict(self.call.choices, &mut states, max_endpoints, now);
-            let seed = self
-                .call
-                .client
-                .map_or_else(|| PickSeed::Random(rand::random()), |client| PickSeed::Client(client.hash));
-            let kept = self.call.client.and_then(|client| states.get(client.kept_choice? as usize));
-            let at = kept
-                .and_then(|kept| pick_pod(&states, seed, kept.affinity_hash))
-                .or_else(|| pick(&states, seed))?;
+            let (at, state) = self.select(now)?;
             let choice = &self.call.choices[at];
-            if states[at].state == EjectionState::HalfOpen && !choice.health.claim_trial(now) {
+            if state == EjectionState::HalfOpen && !choice.health.claim_trial(now) {
                 // Another connection is making the trial attempt on this half-open candidate. The candidate counts as
                 // ejected until that trial ends.
                 continue;
@@ -421,6 +427,25 @@ impl<'a> ConnectAttempts<'a> {
                 return Some(DialCandidate { index: at, choice, dial });
             }
         }
+    }
+
+    /// Selects a candidate that was not tried, by priority, connect failures, and weight or affinity. Returns its index and state.
+    pub(super) fn select(&self, now: u64) -> Option<(usize, EjectionState)> {
+        let mut states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
+            .map(|(c, tried)| CandidateState { tried: *tried, ..c.candidate_state(now) })
+            .collect();
+        // A client with affinity tries a second endpoint by its hash, so that it keeps that one.
+        let max_endpoints = if self.call.client.is_some() { 2 } else { 1 };
+        gateway_routes::restrict(self.call.choices, &mut states, max_endpoints, now);
+        let seed = self
+            .call
+            .client
+            .map_or_else(|| PickSeed::Random(rand::random()), |client| PickSeed::Client(client.hash));
+        let kept = self.call.client.and_then(|client| states.get(client.kept_choice? as usize));
+        let at = kept
+            .and_then(|kept| pick_pod(&states, seed, kept.affinity_hash))
+            .or_else(|| pick(&states, seed))?;
+        Some((at, states[at].state))
     }
 
     pub(super) fn eject_and_record(

@@ -11,6 +11,7 @@ use crate::io::relay::ReplayBuffer;
 use crate::outbound::call::DelegatedCaller;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::tls::read_hello::{self, HelloReadError};
+use sealane_balance::FailoverScope;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
 use sealane_route::table::Backend;
@@ -18,18 +19,23 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 
 /// Where a connection goes.
+#[derive(Debug)]
 pub(crate) struct ConnectionRoute {
     /// The candidates.
     pub(crate) port: Arc<OutboundPort>,
     /// The client's hash, with affinity.
     pub(crate) affinity_hash: Option<u64>,
+    /// Where the outcomes of earlier connections may move this one.
+    pub(crate) scope: FailoverScope,
 }
 
 impl ConnectionRoute {
-    /// Picks the view of the backend's port, and records the backend for the connection.
+    /// Picks the view of the backend's port, and records the backend for the connection. `fails_over` is false if the TrafficPolicy of the
+    /// dialled service forbids failover on errors.
     fn new(
         connection: &ConnectionGuard,
         destination: ResolvedDestination<'_>,
+        fails_over: bool,
         policy_hash: Option<u64>,
         client_hash: impl FnOnce() -> u64,
     ) -> Self {
@@ -38,21 +44,16 @@ impl ConnectionRoute {
         let (backend, port) = (destination.service.cloned(), Arc::downgrade(&destination.port.health));
         let routed = RoutedTo { backend, port, is_pinned: destination.port.is_pinned, affinity_hash };
         connection.update(|info| info.routed = Some(Box::new(routed)));
-        let port = destination.port.for_call(|purpose| client_draw(affinity_hash, purpose));
-        ConnectionRoute { port, affinity_hash }
+        let scope =
+            if fails_over { destination.port.tcp_failover_scope() } else { FailoverScope::FirstPriority };
+        let port = destination.port.for_connection(scope, |purpose| client_draw(affinity_hash, purpose));
+        ConnectionRoute { port, affinity_hash, scope }
     }
 
     /// The call under the proxy's own identity.
     pub(crate) fn call(&self) -> OutboundCall<'_> {
         let client = self.affinity_hash.map(|hash| CallAffinity::at_port(&self.port, hash));
-        OutboundCall {
-            choices: &self.port.choices,
-            client,
-            delegated: None,
-            test: None,
-            backend_tls: None,
-            exit: None,
-        }
+        OutboundCall { route: Some(self), client, ..OutboundCall::new(&self.port.choices) }
     }
 }
 
@@ -113,7 +114,7 @@ pub(crate) fn route(
     server_name: Option<&str>,
 ) -> Result<ConnectionRoute, ConnectionRouteError> {
     let client = caller.and_then(|caller| caller.source).unwrap_or(connection.source().ip());
-    let routing = destination.port.routing.clone();
+    let (routing, fails_over) = (destination.port.routing.clone(), destination.port.fails_over_on_errors());
     let policy_hash = routing
         .as_deref()
         .is_some_and(PortRouting::has_address_affinity)
@@ -129,7 +130,7 @@ pub(crate) fn route(
         }
         None => destination,
     };
-    Ok(ConnectionRoute::new(connection, destination, policy_hash, || client_hash(client, caller)))
+    Ok(ConnectionRoute::new(connection, destination, fails_over, policy_hash, || client_hash(client, caller)))
 }
 
 /// Picks the group of clusters for a connection from an ingress. The backend's TrafficPolicy applies, but not its routes.
@@ -145,5 +146,11 @@ pub(crate) fn route_to_backend(
     let by_policy = whole_port
         .is_some_and(|to| to.port.routing.as_deref().is_some_and(PortRouting::has_address_affinity));
     let hash = || client_hash(connection.source().ip(), None);
-    Ok(ConnectionRoute::new(connection, snapshot.resolve_backend(None, backend)?, by_policy.then(hash), hash))
+    Ok(ConnectionRoute::new(
+        connection,
+        snapshot.resolve_backend(None, backend)?,
+        true,
+        by_policy.then(hash),
+        hash,
+    ))
 }

@@ -276,14 +276,7 @@ impl EgressConnection<'_> {
         if is_full {
             return connection.end(ConnectionResult::Refused, super::CONNECTION_LIMIT_MESSAGE);
         }
-        let call = OutboundCall {
-            choices: &port.choices,
-            client: None,
-            delegated: None,
-            test: None,
-            backend_tls: None,
-            exit: Some(target),
-        };
+        let call = OutboundCall { exit: Some(target), ..OutboundCall::new(&port.choices) };
         let (handle, mut replay) = (connection.outside_handle(), ReplayBuffer::with_first_bytes(first_bytes));
         let relaying = proxy_opaque(context, &mut client, &mut replay, &call, connection);
         let Ok(()) = until(relaying, self.apply_policy_changes(Some(via), handle)).await;

@@ -41,6 +41,8 @@ pub(super) struct RelayFailure {
     pub(super) why: String,
     /// `None` if the client itself disconnected, or a drain closed the connection. Neither is a failure.
     pub(super) reason: Option<CallFailureReason>,
+    /// The side that reset the connection; `None` if a proxy refused or terminated it.
+    pub(super) reset_by: Option<RelaySide>,
 }
 
 impl RelayFailure {
@@ -49,7 +51,7 @@ impl RelayFailure {
         let (why, reason) = (revocation.message(), revocation.failure_reason());
         if revocation == RevocationReason::ClusterDrained {
             let (decision, verdict) = (RetryDecision::Fail, ConnectionResult::Closed);
-            return RelayFailure { decision, verdict, why: why.into(), reason: None };
+            return RelayFailure { decision, verdict, why: why.into(), reason: None, reset_by: None };
         }
         // Only the called proxy reports authorization failures, so record a revoked authorization as a broken connection.
         let reason = if reason == CallFailureReason::NotAllowed { CallFailureReason::Broken } else { reason };
@@ -58,6 +60,7 @@ impl RelayFailure {
             verdict: ConnectionResult::Failed,
             why: why.into(),
             reason: Some(reason),
+            reset_by: None,
         }
     }
 
@@ -104,6 +107,9 @@ impl RelayFailure {
                 (ConnectionResult::Failed, broken.to_string())
             }
         };
-        RelayFailure { decision, verdict, why, reason }
+        let is_refusal =
+            reason == Some(CallFailureReason::PeerRefused) || UnacceptedStream::of(&broken.source).is_some();
+        let is_reset = matches!(cause, FailureCause::Application | FailureCause::Peer) && !is_refusal;
+        RelayFailure { decision, verdict, why, reason, reset_by: is_reset.then_some(broken.side) }
     }
 }

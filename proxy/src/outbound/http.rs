@@ -9,7 +9,6 @@ mod attempt;
 pub(crate) mod authorizer;
 mod deleted_service;
 mod dispatch;
-mod ejections;
 mod failure_summary;
 mod filters;
 mod gateway_rule;
@@ -31,6 +30,7 @@ pub(crate) use upstream::{connect_to_exit, relay_upgraded};
 
 use super::CONNECTION_LIMIT_MESSAGE;
 use super::call::{DelegatedCaller, client_hash};
+use super::ejections;
 use super::test_observer::TestCallObserver;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::workload_index::SourceWorkload;

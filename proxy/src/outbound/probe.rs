@@ -27,8 +27,7 @@ pub(super) fn start(context: &ProxyContext, call: &OutboundCall<'_>, choice: &Up
 /// Probes as many random candidates as one connection would try.
 pub(crate) fn start_sample(context: &ProxyContext, choices: &mut [Arc<UpstreamChoice>]) {
     choices.shuffle(&mut rand::rng());
-    let call =
-        OutboundCall { choices, client: None, delegated: None, test: None, backend_tls: None, exit: None };
+    let call = OutboundCall::new(choices);
     for choice in call.choices.iter().take(MAX_ATTEMPTS) {
         start(context, &call, choice);
     }

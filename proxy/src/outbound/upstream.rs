@@ -150,6 +150,17 @@ pub(super) fn max_session_age(choice: &UpstreamChoice, dial: &DialConfig) -> Dur
     }
 }
 
+/// Reserves the gateway slot to which the caller has the fewest connections; `None` if the candidate has no slots.
+pub(super) fn reserve_slot(
+    context: &ProxyContext,
+    call: &OutboundCall<'_>,
+    choice: &UpstreamChoice,
+) -> Option<SlotLease> {
+    let dial = choice.dial.as_ref().ok()?;
+    let rules = SessionSharing::of(choice, dial, call.choices).rules(choice, dial);
+    dial.pool.reserve_slot(&pool_key(context, call.delegated.as_ref()), rules)
+}
+
 /// Opens a stream in a pooled session, or plans a new connection. Success is known only once the peer has accepted the
 /// stream.
 pub(super) async fn prepare(

@@ -16,8 +16,7 @@ mod endpoint_discovery;
 pub(crate) mod gateway_port;
 
 use crate::balance::hello_limit;
-use crate::balance::picker::{self, pick_backend};
-use crate::balance::{EjectionState, reprobe};
+use crate::balance::reprobe;
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::inbound::connect_retry::{
@@ -42,6 +41,8 @@ use crate::tls;
 use crate::tls::client_hello::TlsAlert;
 use crate::tls::expected_peer::TlsTerminator;
 use crate::tls::read_hello::refuse;
+use sealane_balance::EjectionState;
+use sealane_balance::connection_picker::{BackendState, pick_backend};
 use sealane_balance::hash::stable_hash;
 use sealane_core::net::sni::EndpointSlot;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -173,14 +174,14 @@ async fn route_to_backend(
 /// Whether to use an endpoint without a proxy. Endpoints with and without a proxy are load balanced as one set.
 fn picks_unproxied(proxied: &[Arc<Backend>], unproxied: &[Arc<Backend>]) -> bool {
     let now = now_ms();
-    let states: Vec<picker::BackendState> = (proxied.iter().chain(unproxied))
-        .map(|p| picker::BackendState {
+    let states: Vec<BackendState> = (proxied.iter().chain(unproxied))
+        .map(|p| BackendState {
             state: p.health.state(now),
             load: p.load.load(Ordering::Relaxed),
             tried: false,
         })
         .collect();
-    let usable = |backend: &picker::BackendState| backend.state != EjectionState::Ejected;
+    let usable = |backend: &BackendState| backend.state != EjectionState::Ejected;
     pick_backend(&states, rand::random()).is_some_and(|at| at >= proxied.len() && usable(&states[at]))
 }
 

@@ -519,6 +519,30 @@ impl SessionPool {
         PoolCheckout { permit: Err(OpeningGuard { pool: Arc::clone(self), slot }), lease }
     }
 
+    /// Counts a connection against the gateway slot that a checkout would pick now; `None` if the pool uses no slots.
+    pub(crate) fn reserve_slot(&self, pool_key: &PoolKey, rules: PoolRules) -> Option<SlotLease> {
+        let (of, entries) = (slot_count(rules.endpoints?), self.live_entries(rules.max_age));
+        let own: Vec<_> =
+            entries.iter().filter(|entry| entry.key == *pool_key).map(|entry| &entry.session).collect();
+        let mut table = self.slot_table();
+        let states = slot_states(&table, pool_key, of, &own, rules.max_age);
+        let (SlotDecision::Reuse(at, _) | SlotDecision::Open(at) | SlotDecision::Wait(at)) =
+            slots::choose(&states, usize::from(rand::random::<u16>()))?;
+        Some(lease(&mut table, pool_key, EndpointSlot::new(u16::try_from(at).ok()?, of)?))
+    }
+
+    /// Locks the entries, and removes the sessions that take no more streams.
+    fn live_entries(&self, max_age: Duration) -> MutexGuard<'_, Vec<PoolEntry>> {
+        let now = clock::now();
+        let mut entries = self.entries();
+        entries.retain(|entry| {
+            !entry.session.is_retired.load(Ordering::Relaxed)
+                && !is_expired(entry.session.began.elapsed(), max_age)
+                && now <= entry.session.peer_cert_expiry
+        });
+        entries
+    }
+
     /// A pool checkout that does not wait. Returns `None` while another stream opens a session that this one could use.
     fn try_checkout(
         self: &Arc<Self>,
@@ -526,13 +550,7 @@ impl SessionPool {
         rules: PoolRules,
         reuse: ReusePolicy,
     ) -> Option<PoolCheckout> {
-        let now = clock::now();
-        let mut entries = self.entries();
-        entries.retain(|entry| {
-            !entry.session.is_retired.load(Ordering::Relaxed)
-                && !is_expired(entry.session.began.elapsed(), rules.max_age)
-                && now <= entry.session.peer_cert_expiry
-        });
+        let entries = self.live_entries(rules.max_age);
         let own = entries.iter().filter(|entry| reuse != ReusePolicy::Never && entry.key == *pool_key);
         let own: Vec<&Arc<ClientSession>> = own.map(|entry| &entry.session).collect();
         let may_wait = reuse == ReusePolicy::OrWait
@@ -549,7 +567,7 @@ impl SessionPool {
                 SessionChoice::Open => Some(self.open(None)),
             };
         };
-        let of = u16::try_from(endpoints).unwrap_or(EndpointSlot::MAX_SLOTS).min(EndpointSlot::MAX_SLOTS);
+        let of = slot_count(endpoints);
         let mut table = self.slot_table();
         let states = slot_states(&table, pool_key, of, &own, rules.max_age);
         let eligible = rules.slot.filter(|slot| *slot < of).map_or(0..of, |slot| slot..slot + 1);
@@ -622,6 +640,10 @@ impl SessionPool {
         };
         self.entries().iter().map(dump).collect()
     }
+}
+
+fn slot_count(endpoints: u32) -> u16 {
+    u16::try_from(endpoints).unwrap_or(EndpointSlot::MAX_SLOTS).min(EndpointSlot::MAX_SLOTS)
 }
 
 fn lease(table: &mut SlotTable, pool_key: &PoolKey, slot: EndpointSlot) -> SlotLease {

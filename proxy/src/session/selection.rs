@@ -51,7 +51,7 @@ pub(crate) struct PoolRules {
     /// The number of endpoints behind the gateway, which callers select by slot numbers in the SNI; `None` if sessions use
     /// no slots.
     pub(crate) endpoints: Option<u32>,
-    /// The slot that the request load balancer has picked. Otherwise the pool picks the least loaded one.
+    /// The slot that the load balancer has picked. Otherwise the pool picks the least loaded one.
     pub(crate) slot: Option<u16>,
 }
 

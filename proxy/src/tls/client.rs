@@ -1,7 +1,7 @@
 //! The TLS client. A dial succeeds only when the handshake has finished with one of the expected identities.
 
 use crate::balance::address_health::AddressHealth;
-use crate::balance::{EndpointHealth, reprobe, retry};
+use crate::balance::{reprobe, retry};
 use crate::io::source_addr;
 use crate::io::tcp_stream::{BufferedTcpStream, ClientStream};
 use crate::timeouts::{
@@ -11,6 +11,7 @@ use crate::tls::expected_peer::TlsTerminator;
 use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_ENDPOINTS, ALPN_SESSION, ALPN_TEST_CALL, alert_of, error_text};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
+use sealane_balance::EndpointHealth;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, is_host_local};
 use sealane_core::time::Millis;

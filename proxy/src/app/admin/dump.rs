@@ -1,7 +1,6 @@
 //! The config dump at `/config`: the configuration that applies to new connections.
 
 use crate::authz::peer::PeerCluster;
-use crate::balance::EjectionState;
 use crate::config::snapshot::imports::ImportTable;
 use crate::config::snapshot::ingress::IngressSnapshot;
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};
@@ -11,6 +10,7 @@ use crate::config::snapshot::{
 use crate::context::ProxyContext;
 use crate::session::pool;
 use crate::telemetry::metrics::TrafficDirection;
+use sealane_balance::EjectionState;
 use sealane_core::model::service::{FailoverPriority, Tier};
 use sealane_core::name::ClusterName;
 use sealane_ingress::config::ListenerProtocol;

@@ -9,7 +9,9 @@ use crate::config::items::OutboundItem;
 use crate::config::items::local::{LocalEndpointItem, LocalServiceItem, RoutingItem};
 use crate::config::snapshot::cluster_groups::ClusterGroups;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
-use sealane_core::model::service::{FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, Tier};
+use sealane_core::model::service::{
+    FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, Tier, allows_tcp_failover,
+};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::view::CandidateRoute;
 use sealane_route::local_name::{LocalPods, merge_routing};
@@ -201,6 +203,7 @@ impl MergedPort<'_> {
         // A remembered pod would outlast a failover or a drain. As for the import, the client's hash picks the pod.
         port.client_affinity = None;
         port.is_merged = true;
+        port.allows_tcp_failover = allows_tcp_failover(&item.import.annotations);
         if let Some((_, drain)) = item.drains.iter().find(|(number, _)| *number == self.number) {
             port.apply_drain(drain, group);
         }

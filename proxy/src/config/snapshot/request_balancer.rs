@@ -1,13 +1,12 @@
-//! Connects the request load balancer to a port's candidates. The balancer picks a pod, and this module a route to it.
+//! Connects the load balancer of requests and TCP connections to a port's candidates. The balancer picks a pod, and this module a route to it.
 //!
 //! A pod has one route through each gateway. Until a gateway has listed its endpoints, each of its slots counts as a pod.
 
 use super::{ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute};
-use crate::balance::{EjectionState, EndpointHealth};
 use crate::session::request_endpoint::RequestEndpoint;
 use rand::Rng;
 use sealane_balance::hash::stable_hash;
-use sealane_balance::{Attempt, Balancer, PickRequest, PodSpec, PortHealth};
+use sealane_balance::{Attempt, Balancer, EjectionState, EndpointHealth, PickRequest, PodSpec, PortHealth};
 use sealane_core::net::sni::EndpointSlot;
 use sealane_route::priority::FailoverOrder;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -32,9 +31,9 @@ pub(crate) struct RequestTarget {
     listing_gateway: Option<Arc<EndpointHealth>>,
 }
 
-/// The request load balancer of one port.
+/// The load balancer of one port.
 #[derive(Debug)]
-pub(crate) struct RequestBalancer {
+pub(crate) struct PortBalancer {
     pub(crate) pods: Balancer,
     pub(crate) targets: Vec<RequestTarget>,
     /// For each pod of the balancer, its targets.
@@ -66,7 +65,7 @@ fn pod_id(choice: &UpstreamChoice, slot: u16, local_pods: &mut BTreeSet<u64>) ->
     }
 }
 
-impl RequestBalancer {
+impl PortBalancer {
     /// Lists the pods of a port's candidates. A balancer for pinned calls has its own connection pools.
     pub(super) fn new(choices: &[Arc<UpstreamChoice>], health: &Arc<PortHealth>, is_pinned: bool) -> Self {
         static SUBSET_SEED: LazyLock<u64> = LazyLock::new(rand::random);
@@ -112,7 +111,7 @@ impl RequestBalancer {
             routes.push(start..start + same.len());
             start += same.len();
         }
-        RequestBalancer { pods: Balancer::new(health, &specs, *SUBSET_SEED, now_ms()), targets, routes }
+        PortBalancer { pods: Balancer::new(health, &specs, *SUBSET_SEED, now_ms()), targets, routes }
     }
 
     /// The targets of the balancer's pod at this position.

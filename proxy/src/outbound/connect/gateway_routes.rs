@@ -1,9 +1,9 @@
 //! Retries among the routes to discovered endpoints. A gateway has one route for each pod, and these must not use up the retry
 //! limit before another gateway or cluster is tried.
 
-use crate::balance::EjectionState;
-use crate::balance::picker::CandidateState;
 use crate::config::snapshot::UpstreamChoice;
+use sealane_balance::EjectionState;
+use sealane_balance::connection_picker::CandidateState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

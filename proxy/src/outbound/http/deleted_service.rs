@@ -3,10 +3,10 @@
 //! The Service's last endpoints get no updates. So a connection closes after a timeout, or once an endpoint fails, and its
 //! client resolves the name again.
 
-use crate::balance::EjectionState;
 use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination};
 use crate::config::snapshot::local::LocalDestination;
 use crate::config::snapshot::{ConfigSnapshot, UpstreamRoute};
+use sealane_balance::EjectionState;
 use sealane_route::egress::StrictCheck;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;

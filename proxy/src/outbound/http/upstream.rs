@@ -52,7 +52,7 @@ pub(super) struct ConnectRequest {
     /// The client whose request needs the connection.
     pub(super) from: SocketAddr,
     pub(super) port: Arc<OutboundPort>,
-    /// The index of the picked target in the port's balancer; `None` picks as for an opaque connection.
+    /// The index of the picked target in the port's balancer; `None` picks by priority and weight.
     pub(super) target: Option<usize>,
     pub(super) exit: Option<ExitTarget>,
     pub(super) affinity_hash: Option<u64>,
@@ -180,15 +180,16 @@ async fn connect_with(
     let target = target.map(|target| &port.balancer().targets[target]);
     let client = request.affinity_hash.map(CallAffinity::by_hash);
     let call = OutboundCall {
-        choices: &port.choices,
         client,
         delegated,
         test: test.as_deref(),
-        backend_tls: None,
         exit: exit.as_ref(),
+        ..OutboundCall::new(&port.choices)
     };
     let mut attempts = ConnectAttempts::new(&call);
-    attempts.preferred = target.map(|target| (target.choice, target.slot));
+    if let Some(target) = target {
+        attempts.prefer(target, None);
+    }
     let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
         Some((opened, port.choices.iter().position(|other| std::ptr::eq(&**other, choice))?))
     });
@@ -206,8 +207,7 @@ async fn connect_with(
     let supervisor: BoxFuture<'static, _> = Box::pin(async move {
         let (context, choice, connection) = shared;
         let Ok(dial) = &choice.dial else { return std::future::pending().await };
-        let call =
-            OutboundCall { choices: &[], client: None, delegated, test: None, backend_tls: None, exit: None };
+        let call = OutboundCall { delegated, ..OutboundCall::new(&[]) };
         call.supervise(&context, dial, &connection, migration).await
     });
     Ok(Box::new(HttpUpstream {

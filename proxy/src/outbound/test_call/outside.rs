@@ -107,14 +107,7 @@ async fn connect_through_exit(
 ) -> Result<String, StepFailure> {
     let (port, observer) =
         (exit_port(context, via, target.port).map_err(connection_failure)?, TestCallObserver::default());
-    let call = OutboundCall {
-        choices: &port.choices,
-        client: None,
-        delegated: None,
-        test: Some(&observer),
-        backend_tls: None,
-        exit: Some(target),
-    };
+    let call = OutboundCall { test: Some(&observer), exit: Some(target), ..OutboundCall::new(&port.choices) };
     let connection = context.connections.begin(
         TrafficDirection::Probe,
         Some(&via.service),

@@ -25,6 +25,7 @@ use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use imbl::OrdMap;
+use sealane_balance::FailoverScope;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
@@ -263,6 +264,7 @@ async fn forward(
             Ok(ConnectionRoute {
                 port: Arc::new(OutboundPort::new(AppProtocol::Opaque, choices)),
                 affinity_hash: None,
+                scope: FailoverScope::FirstPriority,
             })
         }
         None => server_name.map_err(ConnectionRouteError::from).and_then(|server_name| {
@@ -276,12 +278,10 @@ async fn forward(
         Err(why) => return refuse(&client, connection, why),
     };
     let call = OutboundCall {
-        backend_tls: None,
-        exit: None,
-        choices: &route.port.choices,
+        route: endpoint.is_none().then_some(&route),
         client: route.affinity_hash.map(CallAffinity::by_hash),
         delegated: Some(caller),
-        test: None,
+        ..OutboundCall::new(&route.port.choices)
     };
     outbound::proxy_opaque(context, &mut client, &mut replay, &call, connection).await;
 }

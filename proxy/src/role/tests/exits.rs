@@ -78,14 +78,7 @@ impl Exits {
         let target = ExitTarget { host: HostName::parse(host).unwrap(), port: self.app.port() };
         let snapshot = context.current.load();
         let choices = &snapshot.outbound[&service()].ports[&self.app.port()].choices;
-        let call = OutboundCall {
-            choices,
-            client: None,
-            delegated: None,
-            test: None,
-            backend_tls: None,
-            exit: Some(&target),
-        };
+        let call = OutboundCall { exit: Some(&target), ..OutboundCall::new(choices) };
         let log = ConnectionRegistry::new(Arc::clone(&context.metrics), Default::default(), Drain::default());
         let proxying = async {
             let (mut client, from) = socket.accept().await.unwrap();

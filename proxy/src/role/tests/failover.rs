@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::balance::address_health::AddressHealth;
-use crate::balance::{EjectionState, EndpointHealth};
 use crate::tls::client::Dialer;
 use futures::future::join_all;
+use sealane_balance::{EjectionState, EndpointHealth};
 use sealane_runtime::egress::DnsCache;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -14,6 +14,7 @@ mod policies;
 mod reachability;
 mod reports;
 mod retries;
+mod tcp_outcomes;
 mod test_calls;
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Logs, counts and reports the ejections that an attempt has begun or ended.
+//! Logs, counts and reports the ejections that the attempt of a request or a connection has begun or ended.
 
 use crate::config::snapshot::{OutboundPort, UpstreamRoute};
 use crate::telemetry::metrics::ProxyMetrics;
@@ -37,14 +37,14 @@ pub(super) fn record(
         choice_of(pod)
     };
     if let Some(choice) = changes.recovered.map(choice_of) {
-        tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, "an ejection has ended, because requests succeed again");
+        tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, "an ejection has ended, because calls succeed again");
     }
     if let Some(pod) = changes.pod {
         let choice = begin(pod, vec![(Some(pod), port.balancer().pods.watch_pod(pod))]);
-        tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, outcome = %outcome.as_str(), "ejected an endpoint after failed requests");
+        tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, outcome = %outcome.as_str(), "ejected an endpoint after failed requests or connections");
     }
     if let Some(pod) = changes.locality_of {
         let choice = begin(pod, port.balancer().pods.watch_locality(pod));
-        tracing::warn!(%service, cluster = %choice.cluster, "ejected a cluster's endpoints, because requests fail there and succeed elsewhere");
+        tracing::warn!(%service, cluster = %choice.cluster, "ejected a cluster's endpoints, because calls fail there and succeed elsewhere");
     }
 }

@@ -1,28 +1,27 @@
-//! Load balancing: a pure function of the candidates' state and one random number, or the client's address with ClientIP
-//! affinity.
+//! Picks the route of a connect attempt from the connect failures alone: by one random number, or by the client's address with
+//! ClientIP affinity. It serves connect retries, exits, and the called side's choice of a backend.
 
-use crate::balance::EjectionState;
-use sealane_balance::hash::mix;
-use sealane_core::model::service::FailoverPriority;
+use crate::endpoint_health::EjectionState;
+use crate::hash::mix;
 
 /// The load balancer's input for one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CandidateState {
+pub struct CandidateState {
     /// The rank and the priority; lower values are used first.
-    pub(crate) priority: (u32, FailoverPriority),
+    pub priority: (u32, u8),
     /// The weight within its priority; 0 gets no traffic.
-    pub(crate) weight: u32,
+    pub weight: u32,
     /// The ejection state.
-    pub(crate) state: EjectionState,
+    pub state: EjectionState,
     /// Whether this connection has already tried the candidate.
-    pub(crate) tried: bool,
+    pub tried: bool,
     /// The candidate's hash for session affinity, which is the same in every proxy.
-    pub(crate) affinity_hash: u64,
+    pub affinity_hash: u64,
 }
 
 /// The seed that decides which candidate the load balancer picks: a random number or a client's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PickSeed {
+pub enum PickSeed {
     /// A random number, for a weighted random choice.
     Random(u64),
     /// The hash of the client's address, for ClientIP session affinity. It selects the same endpoint each time, in every
@@ -32,14 +31,16 @@ pub(crate) enum PickSeed {
 
 /// Picks the candidate for the next attempt: by weight, from the first priority that has a candidate that is not ejected. If
 /// all are ejected, picks among the ejected ones in the same way.
-pub(crate) fn pick(candidates: &[CandidateState], seed: PickSeed) -> Option<usize> {
+#[must_use]
+pub fn pick(candidates: &[CandidateState], seed: PickSeed) -> Option<usize> {
     let open = |c: &CandidateState| !c.tried && c.weight > 0;
     weighted(candidates, seed, |c| open(c) && c.state != EjectionState::Ejected)
         .or_else(|| weighted(candidates, seed, open))
 }
 
 /// Picks a candidate with this affinity hash, unless it is ejected or was tried.
-pub(crate) fn pick_pod(candidates: &[CandidateState], seed: PickSeed, pod: u64) -> Option<usize> {
+#[must_use]
+pub fn pick_pod(candidates: &[CandidateState], seed: PickSeed, pod: u64) -> Option<usize> {
     weighted(candidates, seed, |c| {
         c.affinity_hash == pod && !c.tried && c.weight > 0 && c.state != EjectionState::Ejected
     })
@@ -89,18 +90,19 @@ fn distance(client: u64, candidate: &CandidateState) -> f64 {
 
 /// The load balancer's input for one backend of the proxy's own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BackendState {
+pub struct BackendState {
     /// The ejection state.
-    pub(crate) state: EjectionState,
+    pub state: EjectionState,
     /// The number of open connections from this proxy.
-    pub(crate) load: u32,
+    pub load: u32,
     /// Whether this connection has already tried the backend.
-    pub(crate) tried: bool,
+    pub tried: bool,
 }
 
 /// Picks the backend for the next attempt by power of two choices (P2C): the less loaded of two random ones. Ejected
 /// backends count only if all are ejected.
-pub(crate) fn pick_backend(backends: &[BackendState], random: u64) -> Option<usize> {
+#[must_use]
+pub fn pick_backend(backends: &[BackendState], random: u64) -> Option<usize> {
     let candidates = |ejected: bool| -> Vec<usize> {
         let open = |p: &BackendState| !p.tried && (ejected || p.state != EjectionState::Ejected);
         backends.iter().enumerate().filter(|(_, p)| open(p)).map(|(at, _)| at).collect()
@@ -127,17 +129,16 @@ pub(crate) fn pick_backend(backends: &[BackendState], random: u64) -> Option<usi
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::hash::stable_hash;
     use EjectionState::{Ejected, HalfOpen, Healthy};
-    use FailoverPriority::{First, Last, Next};
-    use proptest::prelude::*;
-    use sealane_balance::hash::stable_hash;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
 
-    fn candidate(
-        priority: FailoverPriority,
-        weight: u32,
-        state: EjectionState,
-        tried: bool,
-    ) -> CandidateState {
+    const FIRST: u8 = 0;
+    const NEXT: u8 = 1;
+    const LAST: u8 = 2;
+
+    fn candidate(priority: u8, weight: u32, state: EjectionState, tried: bool) -> CandidateState {
         CandidateState { priority: (0, priority), weight, state, tried, affinity_hash: 0 }
     }
 
@@ -145,7 +146,7 @@ mod tests {
     fn candidates(weights: &[u32]) -> Vec<CandidateState> {
         let place = |(at, weight): (usize, &u32)| CandidateState {
             affinity_hash: stable_hash(format!("west gateway 192.0.2.{at}:15443").as_bytes()),
-            ..candidate(Next, *weight, Healthy, false)
+            ..candidate(NEXT, *weight, Healthy, false)
         };
         weights.iter().enumerate().map(place).collect()
     }
@@ -170,7 +171,7 @@ mod tests {
     fn affinity_holds_across_gateways() {
         let end = |name: &str, tried| CandidateState {
             affinity_hash: stable_hash(name.as_bytes()),
-            ..candidate(Next, 1, Healthy, tried)
+            ..candidate(NEXT, 1, Healthy, tried)
         };
         let mut by = [0u32; 4];
         for number in 0..1_000 {
@@ -188,35 +189,30 @@ mod tests {
         assert!(by.iter().all(|count| *count > 150), "{by:?}");
     }
 
-    proptest! {
-        #[test]
-        fn endpoint_failure_remaps_only_its_clients(
-            weights in proptest::collection::vec(1u32..100, 2..9),
-            lost in 0usize..9,
-            from in any::<u32>(),
-        ) {
-            let before = candidates(&weights);
-            let lost = lost % before.len();
-            let mut after = before.clone();
+    #[test]
+    fn endpoint_failure_remaps_only_its_clients() {
+        for seed in 0..256 {
+            let random = &mut SmallRng::seed_from_u64(seed);
+            let weights: Vec<u32> =
+                (0..random.random_range(2..9)).map(|_| random.random_range(1..100)).collect();
+            let (before, lost) = (candidates(&weights), random.random_range(0..weights.len()));
+            let (mut after, mut gone) = (before.clone(), before.clone());
             after[lost].state = Ejected;
-            let mut gone = before.clone();
             gone.remove(lost);
-            for number in (0..50).map(|n| from.wrapping_add(n)) {
-                let (was, is) = (pick(&before, client(number)).unwrap(), pick(&after, client(number)).unwrap());
-                prop_assert_eq!(pick(&before, client(number)), Some(was), "it is the same each time");
-                prop_assert!(is != lost);
-                prop_assert!(was == lost || is == was);
-                let left = pick(&gone, client(number)).unwrap();
-                prop_assert_eq!(gone[left], before[is], "one that is gone is as one that fails");
+            for _ in 0..50 {
+                let client = client(random.random());
+                let [was, is, left] = [&before, &after, &gone].map(|all| pick(all, client).unwrap());
+                assert!(is != lost && (was == lost || is == was), "seed {seed}");
+                assert_eq!(gone[left], before[is], "a removed candidate is like an ejected one, seed {seed}");
             }
         }
     }
 
     #[test]
     fn picks_first_priority_with_a_working_candidate() {
-        let local = candidate(First, 1, Healthy, false);
-        let remote = candidate(Next, 3, Healthy, false);
-        let avoided = candidate(Last, 1, Healthy, false);
+        let local = candidate(FIRST, 1, Healthy, false);
+        let remote = candidate(NEXT, 3, Healthy, false);
+        let avoided = candidate(LAST, 1, Healthy, false);
         let ejected = |c: CandidateState| CandidateState { state: Ejected, ..c };
         let tried = |c: CandidateState| CandidateState { tried: true, ..c };
         for (name, candidates, expected) in [
@@ -241,7 +237,7 @@ mod tests {
 
     #[test]
     fn shares_follow_weights() {
-        let candidates = [candidate(Next, 3, Healthy, false), candidate(Next, 1, Healthy, false)];
+        let candidates = [candidate(NEXT, 3, Healthy, false), candidate(NEXT, 1, Healthy, false)];
         let chosen: Vec<_> = (0..8).map(|random| pick(&candidates, PickSeed::Random(random))).collect();
         assert_eq!(chosen, [0, 0, 0, 1, 0, 0, 0, 1].map(Some));
     }
