@@ -1,5 +1,6 @@
 //! The configuration: items from the agent become an immutable snapshot, which is also saved to disk.
 
+pub(crate) mod advised_ports;
 pub(crate) mod app_protocol;
 pub(crate) mod builder;
 pub(crate) mod cluster_addresses;

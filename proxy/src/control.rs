@@ -5,6 +5,7 @@ mod applier;
 mod config_stream;
 pub(crate) mod discovery;
 pub(crate) mod endpoint_discovery;
+pub(crate) mod health_advice;
 mod import_lookups;
 pub(crate) mod initial_sync;
 pub(crate) mod lane_probe;

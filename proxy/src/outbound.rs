@@ -19,7 +19,7 @@ mod connect;
 mod connection_attempt;
 pub(crate) mod connection_route;
 pub(crate) mod egress;
-mod ejections;
+pub(crate) mod ejections;
 pub(crate) mod endpoint_watch;
 pub(crate) mod exit;
 mod failure;

@@ -21,6 +21,7 @@ use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::PreauthLimiter;
 use crate::balance::client_affinity::AffinityTable;
 use crate::balance::hello_limit::ClientHelloLimiter;
+use crate::config::advised_ports::AdvisedPorts;
 use crate::config::cluster_addresses::ClusterAddresses;
 use crate::config::snapshot::address_index::AddressIndex;
 use crate::config::snapshot::imports::{ImportEntry, ImportTable};
@@ -413,6 +414,11 @@ impl SnapshotBuilder {
                 Some(tls::server::config(&self.upstreams.identity, Arc::clone(&self.domains), admits));
         }
         self.sweep();
+    }
+
+    /// The ports that share their health through the agent.
+    pub(crate) fn advised_ports(&self) -> Arc<AdvisedPorts> {
+        Arc::clone(&self.upstreams.advised_ports)
     }
 
     /// Drops unused cache entries once the largest cache reaches `sweep_at`, which is about twice its size after the last

@@ -3,12 +3,14 @@
 use super::ConnectionRegistry;
 use sealane_core::diagnostics::observed::CallReport;
 use sealane_core::diagnostics::requests::RequestSummary;
-use sealane_core::diagnostics::summary::ProxyStatsReport;
+use sealane_core::diagnostics::summary::{ConnectionSide, ProxyStatsReport};
+use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use sealane_proto::agent::v1::ProxyWelcome;
 use sealane_proto::hello;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::tls::TlsIdentity;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -63,6 +65,18 @@ impl StatsReporter {
     /// The next report of observed calls. Call it after [`Self::take_report`], which observes the open connections.
     pub(crate) fn take_calls(&self) -> Option<CallReport> {
         self.connections.calls().take_report(now_ms())
+    }
+
+    /// The services that this proxy has called during a report, after routes. Call it after [`Self::take_report`].
+    pub(crate) fn take_called_services(&self, report: Option<&ProxyStatsReport>) -> BTreeSet<ServiceKey> {
+        let mut called = self.connections.stats.take_backends();
+        if let Some(ProxyStatsReport { traffic, requests, .. }) = report {
+            let traffic = traffic.iter().filter(|traffic| traffic.side == ConnectionSide::Calling);
+            called.extend(traffic.filter_map(|traffic| traffic.service.clone()));
+            let edges = requests.edges.iter().filter(|(edge, _)| edge.side == ConnectionSide::Calling);
+            called.extend(edges.map(|(edge, _)| edge.backend.clone()));
+        }
+        called
     }
 
     /// The next report; `None` if there is nothing new.

@@ -84,6 +84,12 @@ impl ConnectionRegistry {
             lock(&self.app_activity).record_response(application, now_ms());
         }
         entry.count(info, |pair| self.stats.record_bytes(pair, moved));
+        if let Some(backend) = info.routed.as_ref().and_then(|routed| routed.backend.as_ref())
+            && info.service.as_ref() != Some(backend)
+            && moved != (0, 0)
+        {
+            self.stats.record_backend(backend);
+        }
         self.count_outside(
             entry,
             info,

@@ -24,6 +24,7 @@ pub(super) enum Reply {
     Welcome(Box<wire::ProxyWelcome>),
     Delta(Box<SplitDelta>),
     Ask(Box<Ask>),
+    Advice(wire::HealthAdvice),
     Unknown,
 }
 
@@ -36,6 +37,7 @@ impl Reply {
         Ok(match other.kind {
             Some(Kind::Welcome(welcome)) => Reply::Welcome(Box::new(welcome)),
             Some(Kind::Ask(ask)) => Reply::Ask(Box::new(ask)),
+            Some(Kind::Advice(advice)) => Reply::Advice(advice),
             Some(Kind::Delta(_)) | None => Reply::Unknown,
         })
     }

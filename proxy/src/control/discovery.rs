@@ -11,6 +11,7 @@ use crate::config::snapshot::SharedConfig;
 use crate::connections::{Drain, StatsReporter};
 use crate::control::applier::ConfigApplier;
 use crate::control::config_stream::{self, Reply};
+use crate::control::health_advice::AdviceClient;
 use crate::control::initial_sync::InitialSync;
 use crate::control::lane_probe::ProbeRound;
 use crate::control::queries::ProxyQueryHandler;
@@ -23,8 +24,10 @@ use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
 use sealane_proto::hello::{FEATURE_HAS_EGRESS_POLICIES, FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use sealane_proto::summary::v1::ask::Kind as Asked;
+use sealane_proto_policy::health_advice::HealthAdvice;
 use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{Backoff, Jitter};
+use sealane_runtime::monotonic_clock::now_ms;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,6 +81,7 @@ pub(crate) struct DiscoveryClient {
     metrics: Arc<ProxyMetrics>,
     applier: ConfigApplier,
     stats_reporter: Option<StatsReporter>,
+    advice: AdviceClient,
     welcomed: CancellationToken,
     initial_sync: watch::Sender<InitialSync>,
     app_ports: InboundCapture,
@@ -99,6 +103,7 @@ impl DiscoveryClient {
         DiscoveryClient {
             channel,
             hello,
+            advice: AdviceClient::new(builder.advised_ports(), Arc::clone(&metrics)),
             applier: ConfigApplier::new(builder, Arc::clone(&current), Arc::clone(&metrics), store),
             current,
             metrics,
@@ -221,9 +226,16 @@ impl DiscoveryClient {
     }
 
     fn send_stats(&mut self, requests: &mpsc::Sender<wire::ProxyRequest>) -> Result<(), ConfigStreamError> {
-        if let Some(mut stats) =
-            self.stats_reporter.as_mut().and_then(StatsReporter::take_report).map(|r| r.to_wire())
+        self.advice.record_ejections(now_ms());
+        let stats = self.stats_reporter.as_mut().and_then(StatsReporter::take_report);
+        if self.agent_has(hello::FEATURE_HEALTH_ADVICE)
+            && let Some(reporter) = &self.stats_reporter
+            && let Some(report) =
+                self.advice.take_report(reporter.take_called_services(stats.as_ref()), now_ms())
         {
+            send(requests, Request::Health(report.to_wire()))?;
+        }
+        if let Some(mut stats) = stats.map(|stats| stats.to_wire()) {
             if !self.agent_has(hello::FEATURE_REQUESTS) {
                 (stats.requests, stats.open_connections) = (None, None);
             }
@@ -240,6 +252,21 @@ impl DiscoveryClient {
             send(requests, Request::Calls(report.to_wire()))?;
         }
         Ok(())
+    }
+
+    /// Prepares the periodic reports for a new stream.
+    fn reset_reporters(&mut self) {
+        if let Some(stats_reporter) = &mut self.stats_reporter {
+            stats_reporter.reset(&self.applier.saved.welcome);
+        }
+        self.advice.reset(now_ms());
+    }
+
+    fn on_advice(&self, advice: wire::HealthAdvice) {
+        match HealthAdvice::from_wire(advice) {
+            Ok(advice) => self.advice.receive(advice, now_ms()),
+            Err(error) => tracing::warn!(%error, "ignored invalid health advice from the agent"),
+        }
     }
 
     async fn stream(
@@ -267,9 +294,7 @@ impl DiscoveryClient {
         let mut has_delta = false;
         let mut drain_reported = false;
         let accepts_stats = self.agent_has(hello::FEATURE_SUMMARIES);
-        if let Some(stats_reporter) = &mut self.stats_reporter {
-            stats_reporter.reset(&self.applier.saved.welcome);
-        }
+        self.reset_reporters();
         if accepts_stats {
             self.send_stats(&requests)?;
         }
@@ -295,6 +320,7 @@ impl DiscoveryClient {
                             answers.handle(*ask, outgoing_message.clone());
                         }
                     }
+                    Reply::Advice(advice) => self.on_advice(advice),
                     Reply::Welcome(_) | Reply::Unknown => return Err(ConfigStreamError::NoWelcome),
                 },
                 () = tokio::time::sleep_until(report.next), if report.applied.is_some() => {}

@@ -14,6 +14,8 @@ use sealane_core::diagnostics::summary::{
     self, ConnectionMetrics, ConnectionSide, RecentFailures, TrafficStats, TrafficTally,
 };
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_proto_policy::health_advice::MAX_CALLED_SERVICES;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -63,6 +65,8 @@ struct PendingStats {
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionStats {
     counts: Mutex<PendingStats>,
+    /// The services that routes have sent connections to. `counts` has them under the dialled service.
+    backends: Mutex<BTreeSet<ServiceKey>>,
     totals: Arc<Mutex<ConnectionMetrics>>,
 }
 
@@ -74,7 +78,7 @@ fn lock<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
 impl ConnectionStats {
     /// Creates empty stats that also add to the shared `totals`.
     pub(crate) fn new(totals: Arc<Mutex<ConnectionMetrics>>) -> Self {
-        ConnectionStats { counts: Mutex::default(), totals }
+        ConnectionStats { counts: Mutex::default(), backends: Mutex::default(), totals }
     }
 
     fn count(&self, traffic: &TrafficStats) {
@@ -130,6 +134,19 @@ impl ConnectionStats {
             lock(&self.counts).failures.add(&entry, now);
             lock(&self.totals).failed(&entry);
         }
+    }
+
+    /// Notes traffic to the backend of a route.
+    pub(crate) fn record_backend(&self, backend: &ServiceKey) {
+        let mut backends = lock(&self.backends);
+        if backends.len() < MAX_CALLED_SERVICES && !backends.contains(backend) {
+            backends.insert(backend.clone());
+        }
+    }
+
+    /// Takes the backends with traffic since the last call.
+    pub(crate) fn take_backends(&self) -> BTreeSet<ServiceKey> {
+        std::mem::take(&mut *lock(&self.backends))
     }
 
     /// Takes the counts since the last call.

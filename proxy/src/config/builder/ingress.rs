@@ -142,7 +142,11 @@ impl SnapshotBuilder {
             let import_port =
                 import.as_ref().and_then(|import| import.port(&self.upstreams, port.port, endpoints));
             import_port.iter().for_each(|import| import.merge_into(&mut outbound));
-            ports.insert(port.port, Arc::new(outbound));
+            let outbound = Arc::new(outbound);
+            if outbound.is_merged {
+                self.upstreams.advised_ports.register(service, port.port, &outbound);
+            }
+            ports.insert(port.port, outbound);
         }
         let affinity = import.map_or(item.service.affinity, |import| import.affinity(&item.service));
         IngressBackend { ports, affinity }

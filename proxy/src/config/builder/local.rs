@@ -191,7 +191,11 @@ impl SnapshotBuilder {
                 let choices = choices.iter().cloned().chain([last]).collect();
                 ports_without_agent.insert(port.port, outbound(choices));
             }
-            ports.insert(port.port, outbound(choices));
+            let built = outbound(choices);
+            if built.is_merged {
+                self.upstreams.advised_ports.register(&item.service, port.port, &built);
+            }
+            ports.insert(port.port, built);
         }
         let has_outside_endpoints = endpoints().any(|endpoint| endpoint.is_outside);
         let service = item.service.clone();

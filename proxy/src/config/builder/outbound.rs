@@ -75,7 +75,9 @@ impl UpstreamBuilder {
             if let Some((_, drain)) = item.drains.iter().find(|(number, _)| *number == port.port) {
                 outbound.apply_drain(drain, |choices| self.cluster_groups(item, choices));
             }
-            ports.insert(port.port, Arc::new(outbound));
+            let outbound = Arc::new(outbound);
+            self.advised_ports.register(&item.import.service, port.port, &outbound);
+            ports.insert(port.port, outbound);
         }
         OutboundConfig {
             service: item.import.service.clone(),

@@ -1,8 +1,8 @@
 //! Builds the dial settings of upstreams, and finds the state that outlives a snapshot: TLS configurations, pools and health.
 
 use crate::authz::peer::PeerCluster;
-use crate::balance::EndpointHealth;
 use crate::balance::address_health::AddressHealth;
+use crate::config::advised_ports::AdvisedPorts;
 use crate::config::remote_endpoints::DiscoveredEndpoints;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::{
@@ -12,7 +12,7 @@ use crate::session::pool::SessionPool;
 use crate::tls;
 use crate::tls::expected_peer::TlsTerminator;
 use imbl::OrdMap;
-use sealane_balance::PortHealth;
+use sealane_balance::{EndpointHealth, PortHealth};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, Locality};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -63,6 +63,7 @@ pub(super) struct UpstreamBuilder {
     pub(super) discovered: Arc<DiscoveredEndpoints>,
     pub(super) is_meshed: bool,
     pub(super) is_ingress: bool,
+    pub(super) advised_ports: Arc<AdvisedPorts>,
     cache: Arc<Mutex<UpstreamCache>>,
 }
 
@@ -76,12 +77,13 @@ impl UpstreamBuilder {
             discovered: Arc::default(),
             is_meshed: false,
             is_ingress: false,
+            advised_ports: Arc::default(),
             cache: Arc::default(),
         }
     }
 
     pub(super) fn with_empty_cache(&self) -> Self {
-        UpstreamBuilder { cache: Arc::default(), ..self.clone() }
+        UpstreamBuilder { advised_ports: Arc::default(), cache: Arc::default(), ..self.clone() }
     }
 
     fn cache(&self) -> MutexGuard<'_, UpstreamCache> {
@@ -105,6 +107,7 @@ impl UpstreamBuilder {
 
     /// Drops unused cache entries.
     pub(super) fn sweep(&self) {
+        self.advised_ports.sweep();
         let mut cache = self.cache();
         cache.port_health.retain(|_, health| health.strong_count() > 0);
         cache.health.retain(|_, health| health.strong_count() > 0);

@@ -1,5 +1,7 @@
 //! Calls to the cluster IP of `shop/cart` in east, which is merged with the import. East's pods have no sidecar, and east has no gateway.
 
+mod health_advice;
+
 use super::*;
 use crate::config::items::local::{LocalItem, LocalNameItem};
 use crate::role::tests::local_calls::{connect, observed_calls};
