@@ -37,7 +37,7 @@ mod upstream;
 
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::request_balancer::endpoint_count;
+use crate::config::snapshot::port_balancer::endpoint_count;
 use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;

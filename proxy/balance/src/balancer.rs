@@ -7,6 +7,9 @@ use crate::pod::PodState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+/// A locality is warm for this long after a success.
+const WARM_PERIOD_MS: u64 = 10_000;
+
 /// A pod that a port's requests may go to.
 #[derive(Debug, Clone, Copy)]
 pub struct PodSpec {
@@ -40,6 +43,12 @@ pub(crate) struct Locality {
     pub(crate) id: LocalityId,
     pub(crate) is_last_resort: bool,
     pub(crate) state: Shared<LocalityState>,
+}
+
+impl Locality {
+    pub(crate) fn is_in(&self, localities: &[Locality]) -> bool {
+        localities.iter().any(|other| other.id == self.id)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -84,19 +93,37 @@ impl Balancer {
             }
             Priority { pods, localities: localities.into_values().collect() }
         });
-        Balancer { health: Arc::clone(health), priorities: priorities.collect() }
+        let priorities = priorities.collect();
+        drop((pod_states, locality_states));
+        health.apply_advice(now);
+        Balancer { health: Arc::clone(health), priorities }
     }
 
     pub(crate) fn pods(&self) -> impl Iterator<Item = &Pod> {
         self.priorities.iter().flat_map(|priority| &priority.pods)
     }
 
-    /// Removes the pods and clusters that this balancer does not have from the port's health.
-    pub fn prune_health(&self) {
+    /// Updates the port's health from a balancer that has all of the port's pods. It forgets the pods and clusters that are gone.
+    /// A locality that returns while others have its traffic begins its slow start.
+    pub fn sync_health(&self, now: u64) {
         let (pods, clusters): (BTreeSet<_>, BTreeSet<_>) =
             self.pods().map(|pod| (pod.id, pod.locality.id.0)).unzip();
         lock(&self.health.pods).retain(|id, _| pods.contains(id));
-        lock(&self.health.localities).retain(|(cluster, _), _| clusters.contains(cluster));
+        let localities = self.priorities.iter().flat_map(|priority| &priority.localities);
+        let in_service: BTreeSet<_> =
+            localities.filter(|one| !one.is_last_resort).map(|one| one.id).collect();
+        let mut states = lock(&self.health.localities);
+        states.retain(|(cluster, _), _| clusters.contains(cluster));
+        let is_warm =
+            |state: &LocalityState| state.last_success_ms.is_some_and(|at| now < at + WARM_PERIOD_MS);
+        let has_traffic = states.values().any(|state| is_warm(&lock(state)));
+        for (id, state) in states.iter() {
+            let state = &mut *lock(state);
+            let was_in_service = std::mem::replace(&mut state.is_in_service, in_service.contains(id));
+            if state.is_in_service && !was_in_service && has_traffic && !is_warm(state) {
+                state.load.begin_slow_start(now);
+            }
+        }
     }
 
     /// The position of each pod that is avoided for its failures, and the part of its normal traffic that it has regained.

@@ -35,6 +35,10 @@ pub(crate) struct Ejection {
     /// The evidence of a recovery. It is above 0 during the slow start.
     score: f64,
     slow_start_ms: u64,
+    /// Whether rejections count as failures.
+    counts_rejections: bool,
+    /// When the slow start begins without a probe, because advice has expired or tells of a recovery.
+    pub(crate) expires_ms: Option<u64>,
 }
 
 impl Ejection {
@@ -48,6 +52,24 @@ impl Ejection {
             last_probe: None,
             score: 0.0,
             slow_start_ms: now,
+            counts_rejections: false,
+            expires_ms: None,
+        }
+    }
+
+    pub(crate) fn for_rejections(stats: &mut PortStats, now: u64) -> Self {
+        Ejection { counts_rejections: true, ..Ejection::new(stats, now) }
+    }
+
+    /// Whether the caller's own failures stand behind the ejection, and nothing points to a recovery.
+    pub(crate) fn is_confirmed(&self, now: u64) -> bool {
+        self.expires_ms.is_none() && self.share(now) == 0.0
+    }
+
+    /// Begins the slow start, because other callers succeed. A recent failure of this caller outweighs that.
+    pub(crate) fn expire(&mut self, last_failure_ms: u64, now: u64) {
+        if now >= last_failure_ms + MAX_BACKOFF_MS && self.score < FULL_SHARE_SCORE {
+            self.expires_ms = Some(self.expires_ms.map_or(now, |at| at.min(now)));
         }
     }
 
@@ -57,6 +79,9 @@ impl Ejection {
 
     /// The part of its normal traffic that the pod or locality gets.
     pub(crate) fn share(&self, now: u64) -> f64 {
+        if let Some(since_ms) = self.expires_ms.and_then(|at| now.checked_sub(at)) {
+            return (since_ms as f64 / SLOW_START_PERIOD_MS).clamp(MIN_SLOW_START_SHARE, 1.0);
+        }
         if self.score == 0.0 {
             return 0.0;
         }
@@ -85,7 +110,12 @@ impl Ejection {
         if sample.began < self.since {
             return false;
         }
-        if !sample.is_failure {
+        let is_failure = sample.is_failure || self.counts_rejections && sample.is_rejected;
+        // The caller's own result replaces the advice.
+        if let Some(expires_ms) = self.expires_ms.take().filter(|_| !is_failure) {
+            (self.score, self.slow_start_ms) = (FULL_SHARE_SCORE, expires_ms.min(sample.now));
+        }
+        if !is_failure {
             if self.score == 0.0 {
                 self.slow_start_ms = sample.now;
             }
@@ -93,7 +123,8 @@ impl Ejection {
             // With few affinity keys, the share may contain no request. Probes then keep the slow start going.
             self.next_probe_ms = sample.now + INITIAL_BACKOFF_MS;
         } else if self.score > 0.0 {
-            let baseline = stats.baseline.max(MIN_BASELINE);
+            let baseline =
+                if sample.is_failure { stats.baseline } else { stats.rejections.value }.max(MIN_BASELINE);
             self.score = (self.score - (EXCESS_FAILURE_RATE * (1.0 - baseline) / baseline).ln_1p()).max(0.0);
             self.next_probe_ms = sample.now + self.backoff_ms;
             stats.charge_probe();

@@ -99,13 +99,10 @@ mod tests {
         lock(pod).ejection = Some(Ejection::new(&mut stats, 0));
         assert_eq!(watch.phase(IDLE_TIMEOUT_MS - 1), Some(EjectionPhase::Active));
         assert_eq!(watch.phase(IDLE_TIMEOUT_MS), Some(EjectionPhase::Idle));
-        lock(pod).record(
-            &Sample { is_failure: false, is_cancelled: false, key: None, began: 0, now: 1 },
-            &mut stats,
-        );
+        lock(pod).record(&Sample { now: 1, ..Sample::default() }, &mut stats);
         assert_eq!(watch.phase(1), Some(EjectionPhase::Recovering));
         let next = Balancer::new(&balancer.health, &[], 0, 1);
-        next.prune_health();
+        next.sync_health(1);
         drop(balancer);
         assert_eq!(watch.phase(1), None);
     }

@@ -1,29 +1,22 @@
-//! Outlier detection for a locality: the pods of one cluster that have one priority.
+//! The health of a locality: the pods of one cluster that have one priority.
 //!
-//! While a locality fails, a random trial share of its requests goes to another one. If the requests themselves cause the failures,
-//! their outcomes do not depend on that draw, in whatever order they come. The evidence is the log-likelihood ratio against this.
-//! Chance raises it by x with a probability of at most exp(-x).
+//! A locality that fails is ejected by a [trial](crate::trial) or on [advice](crate::advice). One that is slow or cold
+//! [gives up its excess](crate::load_limit). Requests go elsewhere only within a harm budget: they may not fail more often there
+//! than they would have here.
 
+use crate::advice::{AdviceState, REPORT_PERIOD_MS, Verdict};
 use crate::ejection::{Admission, Ejection};
 use crate::failure_run::FailureRun;
+use crate::load_limit::LoadLimit;
 use crate::pod::PodState;
 use crate::port_stats::{PortStats, Sample};
+use crate::rate::Rate;
+use crate::standby::StandbyState;
+use crate::trial::{Evidence, OwnFailures, Trial, TrialDraw, WINDOW};
 
-/// The number of outcomes over which failure rates are averaged.
-const WINDOW: u32 = 16;
 /// A trial begins at this failure rate, which three failures in a row reach, and ends at the second.
 const TRIAL_START_RATE: f64 = 0.17;
 const TRIAL_END_RATE: f64 = 0.04;
-/// The trial share follows the evidence between these bounds. It is also at most twice the failure rate.
-const MIN_TRIAL_SHARE: f64 = 0.05;
-const MAX_TRIAL_SHARE: f64 = 0.8;
-/// An ejection needs this evidence, and this many successful trial requests since the evidence was last negative.
-const EJECTION_EVIDENCE: f64 = 8.0;
-const MIN_TRIAL_SUCCESSES: u32 = 5;
-/// The evidence rests here while all localities fail alike.
-const MIN_EVIDENCE: f64 = -10.0;
-/// How much negative evidence each outcome outside a trial takes back.
-const EVIDENCE_DECAY: f64 = 0.005;
 /// The trial requests in flight at one locality: the first number, and one more for each success in a row.
 const MIN_TRIAL_CONCURRENCY: u32 = 2;
 const MAX_TRIAL_CONCURRENCY: u32 = 16;
@@ -33,43 +26,118 @@ const TRIAL_REQUEST_TTL_MS: u64 = 2_000;
 const LONG_POLL_TTL_MS: u64 = 20_000;
 /// After this many failures in a row, a trial includes users with affinity, and may use an ejected locality.
 const OUTAGE_FAILURES: u32 = 4;
+/// The failures that requests sent elsewhere may cost, beyond those that they save: at first, for each request, and at most.
+const INITIAL_HARM_BUDGET: f64 = 0.5;
+const HARM_BUDGET_RATE: f64 = 0.005;
+const MAX_HARM_BUDGET: f64 = 8.0;
+/// The excess of a slow locality may fail this many times as often as its own requests, before that counts as harm.
+const EXCESS_FAILURE_TOLERANCE: f64 = 1.5;
+/// An ejection ends when the pods in use reach this part of the failure rate that led to it.
+const EJECTION_END_RATIO: f64 = 0.75;
+/// The failure rates that the verdicts "worse" and "failing" stand for.
+const WORSE_FAILURE_RATE: f64 = 0.8;
+const FAILING_FAILURE_RATE: f64 = 0.34;
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalityState {
     pub(crate) run: FailureRun,
     pub(crate) ejection: Option<Ejection>,
+    pub(crate) load: LoadLimit,
+    pub(crate) standby: StandbyState,
+    pub(crate) advice: AdviceState,
+    /// Whether the port has pods here that are more than a last resort.
+    pub(crate) is_in_service: bool,
+    pub(crate) last_success_ms: Option<u64>,
+    last_failure_ms: Option<u64>,
     /// When each request in flight began that another locality's trial sent here.
     trial_requests: Vec<u64>,
     is_last_failure_cancelled: bool,
     consecutive_successes: u32,
     failure_rate: f64,
-    evidence: f64,
+    long_failure_rate: Rate,
+    ejected_failure_rate: f64,
+    evidence: Evidence,
     trial: Option<Trial>,
-}
-
-#[derive(Debug, Default)]
-struct Trial {
-    /// The port's sequence number at the start.
-    began: u64,
-    /// All failures at the own locality during the trial.
-    own_failures: FailureRun,
-    /// These three describe the requests that were sent to another locality.
-    samples: u32,
-    successes: u32,
-    failure_rate: f64,
-}
-
-/// The random draw of one request in a trial.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct TrialDraw {
-    pub(crate) share: f64,
-    /// Whether the request went to the other locality.
-    pub(crate) is_diverted: bool,
+    /// The part of the harm budget that is used.
+    harm: f64,
 }
 
 impl LocalityState {
     pub(crate) fn admission(&self, stats: &PortStats, roll: f64, now: u64) -> Admission {
-        self.ejection.as_ref().map_or(Admission::Admitted, |ejection| ejection.admission(stats, roll, now))
+        let ejection = self.ejection.as_ref().filter(|_| self.is_worse_than_others(stats));
+        ejection.map_or(Admission::Admitted, |ejection| ejection.admission(stats, roll, now))
+    }
+
+    /// Whether the reason for the ejection still holds: the pods in use fail clearly less than this locality did.
+    fn is_worse_than_others(&self, stats: &PortStats) -> bool {
+        self.run.len >= OUTAGE_FAILURES || stats.baseline < EJECTION_END_RATIO * self.ejected_failure_rate
+    }
+
+    /// Whether requests may go elsewhere on trial. During an outage, that costs nothing.
+    fn has_harm_budget(&self) -> bool {
+        self.harm < INITIAL_HARM_BUDGET || self.run.len >= OUTAGE_FAILURES
+    }
+
+    fn add_harm(&mut self, failures: f64) {
+        self.harm = (self.harm + failures).max(INITIAL_HARM_BUDGET - MAX_HARM_BUDGET);
+    }
+
+    /// The share of its own requests that the locality keeps, if it is slow or cold. A trial decides about one that fails.
+    /// A user with affinity stays at a slow pod.
+    pub(crate) fn kept_share(&self, has_key: bool, now: u64) -> Option<f64> {
+        (self.load.is_active() && self.run.len < 2 && self.has_harm_budget())
+            .then(|| if has_key { self.load.slow_start_share(now) } else { self.load.kept_share(now) })
+    }
+
+    /// Whether a retry has a clearly worse chance here than at the other locality.
+    pub(crate) fn fails_more_than(&self, other: &Self) -> bool {
+        self.standby.rejects()
+            || self.ejection.is_some() && other.ejection.is_none()
+            || self.run.len >= OUTAGE_FAILURES + other.run.len
+    }
+
+    /// Records the result of a request that went elsewhere, because this locality is slow or cold.
+    pub(crate) fn record_excess(&mut self, sample: &Sample, latency_ms: Option<f64>, stats: &PortStats) {
+        self.add_harm(
+            f64::from(sample.is_failure)
+                - EXCESS_FAILURE_TOLERANCE * self.long_failure_rate.value
+                - HARM_BUDGET_RATE,
+        );
+        if sample.is_failure || latency_ms.is_some() {
+            self.load.record_excess(latency_ms.filter(|_| !sample.is_failure), stats, sample.now);
+        }
+    }
+
+    /// Follows the agent's advice as far as the caller's own results allow. Returns whether it ejects the locality.
+    pub(crate) fn follow_advice(&mut self, stats: &mut PortStats, now: u64) -> bool {
+        let last_result_ms = self.last_success_ms.max(self.last_failure_ms);
+        let Some(advice) = self.advice.weigh(last_result_ms, self.run.len > 0, now) else { return false };
+        match (advice.verdict, &mut self.ejection) {
+            (Verdict::Recovered, Some(ejection)) => ejection.expire(self.last_failure_ms.unwrap_or(0), now),
+            (Verdict::Worse, Some(ejection)) => {
+                ejection.expires_ms = ejection.expires_ms.map(|_| advice.expires_ms)
+            }
+            (Verdict::Worse, None) if advice.has_own_failure || advice.is_sufficient => {
+                self.eject(WORSE_FAILURE_RATE, stats, now).expires_ms =
+                    (!advice.has_own_failure).then_some(advice.expires_ms);
+                return true;
+            }
+            (Verdict::Failing, None) if advice.has_own_failure => {
+                self.failure_rate = self.failure_rate.max(FAILING_FAILURE_RATE);
+                self.trial.get_or_insert_with(|| Trial::new(stats.sequence));
+            }
+            _ => {}
+        }
+        false
+    }
+
+    fn eject(&mut self, failure_rate: f64, stats: &mut PortStats, now: u64) -> &mut Ejection {
+        (self.trial, self.evidence, self.ejected_failure_rate) = (None, Evidence::default(), failure_rate);
+        self.ejection.insert(Ejection::new(stats, now))
+    }
+
+    fn own_failures(&self) -> OwnFailures {
+        OwnFailures { rate: self.failure_rate, run: self.run.len }
     }
 
     /// The probability with which a request for this pod goes to another locality; `None` if it is in no trial.
@@ -82,16 +150,12 @@ impl LocalityState {
         key: Option<u64>,
         has_session: bool,
     ) -> Option<f64> {
-        let trial = self.trial.as_ref()?;
+        let trial = self.trial.as_ref().filter(|_| self.has_harm_budget())?;
         let may_be_broken = pod.run.len > 0 || !has_session && pod.last_success < trial.began;
         let has_broken_pods = trial.own_failures.users >= OUTAGE_FAILURES && stats.is_quiet();
         let takes_part = key
             .is_none_or(|key| may_be_broken && (has_broken_pods || self.run.affects(key, OUTAGE_FAILURES)));
-        takes_part.then(|| {
-            (1.0 / (1.0 + (-self.evidence).exp()))
-                .min(2.0 * self.failure_rate)
-                .clamp(MIN_TRIAL_SHARE, MAX_TRIAL_SHARE)
-        })
+        takes_part.then(|| self.evidence.share(self.own_failures()))
     }
 
     /// Whether this locality takes a trial request of a failing one.
@@ -113,52 +177,46 @@ impl LocalityState {
     }
 
     /// Records the outcome of a request at this locality. A standby that fails a trial request is on trial itself when it gets traffic.
-    pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats, is_diverted: bool) {
+    /// Returns whether advice ejects the locality.
+    pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats, is_diverted: bool) -> bool {
+        self.add_harm(-HARM_BUDGET_RATE);
+        self.long_failure_rate.record(sample.is_failure);
         if sample.is_failure {
+            (self.last_failure_ms, stats.reports_until_ms) =
+                (Some(sample.now), sample.now + REPORT_PERIOD_MS);
             self.run.push(sample.key);
             self.trial.iter_mut().for_each(|trial| trial.own_failures.push(sample.key));
             (self.consecutive_successes, self.is_last_failure_cancelled) = (0, sample.is_cancelled);
         } else {
-            self.run = FailureRun::default();
+            (self.run, self.last_success_ms) = (FailureRun::default(), Some(sample.now));
             self.consecutive_successes =
                 (self.consecutive_successes + 1).min(MAX_TRIAL_CONCURRENCY - MIN_TRIAL_CONCURRENCY);
         }
+        self.advice.record(sample.is_failure, sample.now < stats.reports_until_ms || self.ejection.is_some());
         sample.average(&mut self.failure_rate, if is_diverted { 2.0 } else { WINDOW.into() });
         if self.ejection.is_some() {
-            self.ejection.take_if(|ejection| ejection.record(sample, stats));
+            let is_worse = self.is_worse_than_others(stats);
+            self.ejection.take_if(|ejection| !is_worse || ejection.record(sample, stats));
         } else if self.failure_rate >= TRIAL_START_RATE {
-            self.trial.get_or_insert_with(|| Trial { began: stats.sequence, ..Trial::default() });
+            self.trial.get_or_insert_with(|| Trial::new(stats.sequence));
         } else if self.failure_rate < TRIAL_END_RATE {
-            (self.trial, self.evidence) = (None, (self.evidence + EVIDENCE_DECAY).min(0.0));
+            self.trial = None;
+            self.evidence.decay();
         }
+        sample.is_failure && self.follow_advice(stats, sample.now)
     }
 
     /// Records the outcome of a request in this locality's trial. Returns whether it ejects the locality.
     pub(crate) fn record_trial(&mut self, draw: TrialDraw, sample: &Sample, stats: &mut PortStats) -> bool {
+        let own = self.own_failures();
         let Some(trial) = &mut self.trial else { return false };
-        // The hypothesis is that the other locality has at most a quarter of the failures, or thrice the successes.
-        let by_run = if self.run.len < 3 { 0.0 } else { 1.0 - 0.5 / f64::from(self.run.len) };
-        let here = self.failure_rate.max(by_run).clamp(0.1, 0.98);
-        let max_there = (here / 4.0).max(1.0 - 3.0 * (1.0 - here));
-        let there = trial.failure_rate.clamp(here / 20.0, max_there);
-        let [here, there] = [here, there].map(|rate| if sample.is_failure { rate } else { 1.0 - rate });
-        let anywhere = draw.share * there + (1.0 - draw.share) * here;
-        self.evidence += (if draw.is_diverted { there } else { here } / anywhere).ln();
-        if draw.is_diverted {
-            // If nearly all requests fail at both, the ratio hardly moves. The trial share must still fall.
-            self.evidence -= f64::from(sample.is_failure && trial.failure_rate > max_there);
-            trial.samples = (trial.samples + 1).min(WINDOW);
-            trial.successes = trial.successes.saturating_add((!sample.is_failure).into());
-            sample.average(&mut trial.failure_rate, trial.samples.into());
-        }
-        self.evidence = self.evidence.clamp(MIN_EVIDENCE, EJECTION_EVIDENCE);
-        if self.evidence < 0.0 {
-            trial.successes = 0;
-        }
-        let is_ejected = self.evidence >= EJECTION_EVIDENCE && trial.successes >= MIN_TRIAL_SUCCESSES;
+        let is_ejected = trial.record(draw, sample, own, &mut self.evidence);
         if is_ejected {
             stats.baseline = trial.failure_rate;
-            (self.ejection, self.trial, self.evidence) = (Some(Ejection::new(stats, sample.now)), None, 0.0);
+            self.eject(own.estimate(), stats, sample.now);
+        }
+        if draw.is_diverted {
+            self.add_harm(f64::from(sample.is_failure) - own.saved());
         }
         is_ejected
     }

@@ -45,8 +45,12 @@ impl EndpointLoad {
         (self.latency_ms, self.updated) = (average.max(latency_ms).min(MAX_LATENCY_MS), now);
     }
 
+    pub(crate) fn latency_ms(&self, now: u64) -> f64 {
+        self.latency_ms * self.decay(now)
+    }
+
     fn cost(&self, now: u64) -> f64 {
-        (self.latency_ms * self.decay(now) + LATENCY_FLOOR_MS) * (f64::from(self.in_flight) + 1.0)
+        (self.latency_ms(now) + LATENCY_FLOOR_MS) * (f64::from(self.in_flight) + 1.0)
     }
 
     fn slow_start_share(&self, now: u64) -> f64 {

@@ -1,15 +1,18 @@
 //! Picks the pod for one attempt: from the first priority with a locality that is not ejected, by affinity or by load.
 //!
 //! Only a subset of a large service is drawn from, so that a caller does not need a session for each of a thousand pods. If all
-//! pods of a priority are avoided, all are used (panic mode). Only a trial moves traffic to the next priority.
+//! pods of a priority are avoided, all are used (panic mode). Traffic moves to the next priority by a trial, an ejection, or as the
+//! excess of a slow or cold locality. A standby takes only what its limits admit.
 
+use crate::attempt::{Attempt, AttemptKind, TrialEntry};
 use crate::balancer::{Balancer, Locality, Pod, Priority};
 use crate::ejection::Admission;
 use crate::hash::mix;
-use crate::health::{Attempt, AttemptKind, TrialEntry, lock};
-use crate::locality::TrialDraw;
+use crate::health::lock;
+use crate::observation::{AttemptFlags, Observation};
 use crate::peak_ewma::prefers_second;
 use crate::port_stats::PortStats;
+use crate::trial::TrialDraw;
 use rand::Rng;
 use std::sync::Arc;
 
@@ -20,6 +23,17 @@ const SUBSET_SIZE_PER_REQUEST: usize = 4;
 /// How many draws look for an eligible pod, before the pods are examined in order.
 const MAX_DRAWS: usize = 6;
 
+/// Where errors, latency and slow start may move calls. Connection failures may move them anywhere.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailoverScope {
+    /// To any cluster.
+    AnyCluster,
+    /// Within the clusters of the first priority that can be reached (`failoverOnErrors: false`).
+    FirstClusters,
+    /// Within that priority. It is the default for TCP, whose next priority may be a database's standby.
+    FirstPriority,
+}
+
 /// What the balancer needs to know about an attempt.
 #[derive(Clone, Copy)]
 pub struct PickRequest<'a> {
@@ -29,8 +43,8 @@ pub struct PickRequest<'a> {
     pub session_pod: Option<u64>,
     /// The ids of the pods that the request has tried.
     pub tried: &'a [u64],
-    /// Whether failed requests may move traffic to another cluster.
-    pub fails_over: bool,
+    /// Where the attempt may go if its usual pods do badly.
+    pub scope: FailoverScope,
     /// Whether the attempt may probe an ejected pod, or be part of a trial. Both need its outcome to be recorded.
     pub may_probe: bool,
     /// Whether the pod at a position can be connected to.
@@ -43,7 +57,7 @@ impl Default for PickRequest<'_> {
             key: None,
             session_pod: None,
             tried: &[],
-            fails_over: true,
+            scope: FailoverScope::AnyCluster,
             may_probe: true,
             is_reachable: &|_| true,
         }
@@ -72,6 +86,9 @@ impl Balancer {
             stats.probes += 1;
             stats.charge_probe();
         }
+        if attempt.is_standby {
+            lock(&attempt.locality).standby.pacer.record_request(now);
+        }
         if attempt.is_diverted() {
             lock(&attempt.locality).begin_trial_request(now);
         }
@@ -81,12 +98,16 @@ impl Balancer {
 
 impl<'a> Picker<'a> {
     fn pick(&self, random: &mut impl Rng) -> Option<Attempt> {
-        let allowed = (!self.request.fails_over).then(|| self.clusters_without_failover());
-        let is_allowed = |locality: &Locality| {
-            !locality.is_last_resort
-                && allowed.as_ref().is_none_or(|clusters| clusters.contains(&locality.id.0))
-        };
-        let first = self.session_pod(&is_allowed).or_else(|| self.by_priority(&is_allowed, random))?;
+        let usual = self.usual_priority();
+        let is_allowed = |locality: &Locality| self.is_allowed(locality, usual);
+        let session_pod = self.session_pod(&is_allowed);
+        let mut first = session_pod.or_else(|| self.by_priority(&is_allowed, random))?;
+        let mut excess_of = None;
+        if session_pod.is_none()
+            && let Some(other) = self.excess_pod(&first.locality, usual, random)
+        {
+            (excess_of, first) = (Some(Arc::clone(&first.locality.state)), other);
+        }
         let (mut pod, mut trial) = (first, None);
         let share = lock(&first.locality.state).trial_share(
             self.stats,
@@ -107,11 +128,16 @@ impl<'a> Picker<'a> {
         }
         Some(Attempt {
             position: pod.position,
+            flags: AttemptFlags::default(),
+            observation: Observation::default(),
             health: Arc::clone(&self.balancer.health),
             pod: Arc::clone(&pod.state),
             locality: Arc::clone(&pod.locality.state),
             kind: if self.request.may_probe { self.claim(pod) } else { AttemptKind::Regular },
             trial,
+            excess_of,
+            concurrency: lock(&pod.locality.state).load.begin(self.now),
+            is_standby: !pod.locality.is_in(usual),
             key: self.request.key,
             began: self.stats.sequence,
             began_ms: self.now,
@@ -119,11 +145,52 @@ impl<'a> Picker<'a> {
         })
     }
 
-    /// The clusters of the first priority that can be reached.
-    fn clusters_without_failover(&self) -> Vec<u64> {
+    /// The localities of the first priority that can be reached. All others are standbys.
+    fn usual_priority(&self) -> &'a [Locality] {
         let mut priorities = self.balancer.priorities.iter();
         let first = priorities.find(|priority| priority.pods.iter().any(|pod| self.is_open(pod, &[])));
-        first.iter().flat_map(|priority| &priority.localities).map(|locality| locality.id.0).collect()
+        first.map_or(&[], |priority| &priority.localities)
+    }
+
+    /// Whether the request may go to this locality, other than as a last resort.
+    fn is_allowed(&self, locality: &Locality, usual: &[Locality]) -> bool {
+        if locality.is_last_resort || locality.is_in(usual) {
+            return !locality.is_last_resort;
+        }
+        let is_in_scope = match self.request.scope {
+            FailoverScope::AnyCluster => true,
+            FailoverScope::FirstClusters => usual.iter().any(|usual| usual.id.0 == locality.id.0),
+            FailoverScope::FirstPriority => false,
+        };
+        let state = lock(&locality.state);
+        let is_retry = !self.request.tried.is_empty();
+        is_in_scope
+            && state.standby.pacer.admits(self.now)
+            && self.roll_for(locality) < state.load.admitted_share(self.now)
+            && !(is_retry && usual.iter().any(|usual| state.fails_more_than(&lock(&usual.state))))
+    }
+
+    /// Like `roll`, but independent of it and of that of other localities.
+    fn roll_for(&self, locality: &Locality) -> f64 {
+        let (cluster, zone_group) = locality.id;
+        (mix(self.roll.to_bits() ^ mix(cluster) ^ u64::from(zone_group)) >> 11) as f64 / (1u64 << 53) as f64
+    }
+
+    /// A pod of another locality, if this one is slow or cold and gives the request up.
+    fn excess_pod(&self, own: &Locality, usual: &[Locality], random: &mut impl Rng) -> Option<&'a Pod> {
+        let has_key = self.request.key.is_some();
+        let share = lock(&own.state).kept_share(has_key, self.now)?;
+        if !self.request.may_probe || !own.is_in(usual) || self.roll_for(own) < share {
+            return None;
+        }
+        let takes_excess = |other: &Locality| {
+            other.id != own.id && self.is_allowed(other, usual) && {
+                let state = lock(&other.state);
+                state.ejection.is_none()
+                    && self.roll_for(other) < state.kept_share(has_key, self.now).unwrap_or(1.0)
+            }
+        };
+        self.among(&takes_excess, self.request.tried, random)
     }
 
     fn is_open(&self, pod: &Pod, tried: &[u64]) -> bool {
@@ -192,14 +259,12 @@ impl<'a> Picker<'a> {
         is_allowed: &dyn Fn(&Locality) -> bool,
         random: &mut impl Rng,
     ) -> Option<&'a Pod> {
-        let failing = lock(&own.state);
         let localities = self.balancer.priorities.iter().flat_map(|priority| &priority.localities);
         let others = localities.filter(|other| other.id != own.id && is_allowed(other)).filter_map(|other| {
             let mut state = lock(&other.state);
-            state.takes_trial_request(&failing, self.now).then_some((state.run.len, other.id))
+            state.takes_trial_request(&lock(&own.state), self.now).then_some((state.run.len, other.id))
         });
         let mut others: Vec<_> = others.collect();
-        drop(failing);
         others.sort_by_key(|(failures, _)| *failures);
         others
             .iter()
@@ -263,13 +328,14 @@ impl<'a> Picker<'a> {
         };
         let first = draw(None)?;
         let Some(second) = draw(Some(first.id)) else { return Some(first) };
-        let [(first_load, first_fails), (second_load, second_fails)] = [first, second].map(|pod| {
-            let state = lock(&pod.state);
-            (state.load, state.run.len > 0)
-        });
-        // A pod that fails at once looks fast and idle, and one that has hung looks too slow for a probe.
-        let keeps_first =
-            second_fails && !first_fails || first_fails && self.pod_admission(first) == Admission::Probe;
+        let [(first_load, first_fails, first_rejects), (second_load, second_fails, second_rejects)] =
+            [first, second].map(|pod| {
+                let state = lock(&pod.state);
+                (state.load, state.run.len > 0, state.rejections.len > 0)
+            });
+        // A pod that fails or rejects at once looks fast and idle, and one that has hung looks too slow for a probe.
+        let keeps_first = (second_fails, second_rejects) > (first_fails, first_rejects)
+            || first_fails && self.pod_admission(first) == Admission::Probe;
         Some(if !keeps_first && prefers_second(&first_load, &second_load, self.now, random.random()) {
             second
         } else {

@@ -6,11 +6,14 @@ use crate::ejection::{Admission, Ejection};
 use crate::failure_run::{FailureRun, KeySet};
 use crate::peak_ewma::EndpointLoad;
 use crate::port_stats::{PortStats, Sample, Tally};
+use crate::rejection_run::RejectionRun;
 
 /// This many failures in a row eject a pod, if the port has no transient failures.
 const CONSECUTIVE_FAILURES: u32 = 3;
 /// From this failure rate of the other pods, such a run may have been chance. One success then ends the ejection.
 const NOISY_BASELINE: f64 = 0.05;
+/// A failed pod gets probes after this long, even if no other pod has succeeded. A TCP protocol may have no answers.
+const MAX_AVOIDANCE_MS: u64 = 30_000;
 /// A user with affinity leaves a pod only after this many failures in a row.
 const AFFINITY_FAILURES: u32 = 2;
 /// An ejection by failure rate needs this many failures, and this log-likelihood ratio (G-test). Chance reaches that about once
@@ -22,11 +25,13 @@ const MIN_EVIDENCE: f64 = 12.0;
 pub(crate) struct PodState {
     pub(crate) load: EndpointLoad,
     pub(crate) run: FailureRun,
+    pub(crate) rejections: RejectionRun,
     pub(crate) ejection: Option<Ejection>,
     /// The port's sequence number at the pod's last success.
     pub(crate) last_success: u64,
     /// The port's number of successes at the pod's last failure.
     successes_at_failure: u64,
+    failed_ms: u64,
     comparison: Option<Box<Comparison>>,
     /// Whether the ejection rests only on [`CONSECUTIVE_FAILURES`].
     is_ejection_provisional: bool,
@@ -58,11 +63,9 @@ impl Comparison {
 
     fn is_outlier(&self, stats: &PortStats) -> bool {
         let (own, others) = (self.own, self.others(stats));
-        let both =
-            Tally { successes: own.successes + others.successes, failures: own.failures + others.failures };
         own.failures >= MIN_FAILURES
             && self.is_worse(stats)
-            && own.log_likelihood() + others.log_likelihood() - both.log_likelihood() >= MIN_EVIDENCE
+            && own.evidence_of_difference(others) >= MIN_EVIDENCE
     }
 }
 
@@ -72,9 +75,11 @@ impl PodState {
         PodState {
             load,
             run,
+            rejections: RejectionRun::default(),
             ejection: None,
             last_success: 0,
             successes_at_failure: 0,
+            failed_ms: 0,
             comparison: None,
             is_ejection_provisional: false,
         }
@@ -92,7 +97,9 @@ impl PodState {
         let is_failing = key.map_or(self.run.len > 0, |key| self.run.affects(key, AFFINITY_FAILURES));
         if !is_failing || stats.has_background_failures() {
             Admission::Admitted
-        } else if stats.allows_probe(None) && (key.is_some() || self.is_outdone(stats)) {
+        } else if stats.allows_probe(None)
+            && (key.is_some() || self.is_outdone(stats) || now >= self.failed_ms + MAX_AVOIDANCE_MS)
+        {
             Admission::Probe
         } else {
             Admission::Avoided
@@ -120,11 +127,25 @@ impl PodState {
         self.ejection.take_if(|ejection| is_refuted || ejection.record(sample, stats));
         if sample.is_failure {
             self.run.push(sample.key);
-            self.successes_at_failure = stats.total.successes;
+            (self.successes_at_failure, self.failed_ms) = (stats.total.successes, sample.now);
         } else {
             (self.run, self.last_success) = (FailureRun::default(), stats.sequence);
             self.comparison.iter_mut().for_each(|comparison| comparison.consecutive_failures = 0);
         }
+    }
+
+    /// Compares a response's status with those of the other pods. Returns whether it ejects the pod.
+    pub(crate) fn compare_rejections(&mut self, sample: &Sample, stats: &mut PortStats) -> bool {
+        stats.rejections.record(sample.is_rejected);
+        // With affinity, pods get different mixes of requests.
+        let is_ejected = sample.key.is_none()
+            && self.rejections.record(sample.is_rejected, &mut stats.responses, stats.rejections.value);
+        if is_ejected {
+            (self.ejection, self.is_ejection_provisional) =
+                (Some(Ejection::for_rejections(stats, sample.now)), false);
+            self.rejections = RejectionRun::default();
+        }
+        is_ejected
     }
 
     /// Compares an outcome with those of the other pods, before it is recorded. Returns whether it ejects the pod.

@@ -3,6 +3,11 @@
 //! A probe is a real request that goes to a failed pod or cluster, to learn whether it has recovered. A failure is transient if
 //! the same pod succeeds afterwards. A bad path or user causes transient failures, and a broken pod does not.
 
+use crate::rate::Rate;
+use crate::slowness::PortLatency;
+use crate::standby::UsualOutcomes;
+use std::ops::Add;
+
 /// A failed probe is paid for by this many attempts, so probes fail at most 0.5 % of the requests.
 const PROBE_COST: i32 = 200;
 const MAX_PROBE_BUDGET: i32 = 2 * PROBE_COST;
@@ -26,25 +31,44 @@ pub(crate) struct Tally {
     pub(crate) failures: u64,
 }
 
+impl Add for Tally {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Tally { successes: self.successes + other.successes, failures: self.failures + other.failures }
+    }
+}
+
 impl Tally {
+    pub(crate) fn len(self) -> u64 {
+        self.successes + self.failures
+    }
+
+    /// The log-likelihood ratio of two different failure rates against one (G-test).
+    pub(crate) fn evidence_of_difference(self, other: Self) -> f64 {
+        self.log_likelihood() + other.log_likelihood() - (self + other).log_likelihood()
+    }
+
     pub(crate) fn failure_rate(self) -> f64 {
-        self.failures as f64 / (self.successes + self.failures).max(1) as f64
+        self.failures as f64 / self.len().max(1) as f64
     }
 
     /// The log-likelihood of the tally at its own failure rate.
-    pub(crate) fn log_likelihood(self) -> f64 {
-        let total = (self.successes + self.failures) as f64;
+    fn log_likelihood(self) -> f64 {
+        let total = self.len() as f64;
         let counts = [self.successes, self.failures].into_iter().filter(|count| *count > 0);
         counts.map(|count| count as f64 * (count as f64 / total).ln()).sum()
     }
 }
 
 /// One outcome that counts for or against its pod.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Sample {
     pub(crate) is_failure: bool,
     /// Whether the failure is only a client that gave up.
     pub(crate) is_cancelled: bool,
+    /// Whether the response blames the request, or is a refusal of the pod's sidecar.
+    pub(crate) is_rejected: bool,
     pub(crate) key: Option<u64>,
     /// The value of [`PortStats::sequence`] when the attempt began.
     pub(crate) began: u64,
@@ -71,6 +95,13 @@ pub(crate) struct PortStats {
     pub(crate) last_success_key: Option<u64>,
     /// The recent failure rate of the pods that are in use.
     pub(crate) baseline: f64,
+    /// The accepted and the rejected requests at the caller's usual pods, and their recent rate.
+    pub(crate) responses: Tally,
+    pub(crate) rejections: Rate,
+    pub(crate) usual_outcomes: UsualOutcomes,
+    pub(crate) latency: PortLatency,
+    /// Until when results are counted for the agent.
+    pub(crate) reports_until_ms: u64,
     /// The number of probes so far.
     pub(crate) probes: u64,
     /// The sequence numbers of the last attempt with an affinity key, and of the last transient failure.

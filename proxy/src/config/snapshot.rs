@@ -10,8 +10,8 @@ pub(crate) mod drain;
 pub(crate) mod imports;
 pub(crate) mod ingress;
 pub(crate) mod local;
+pub(crate) mod port_balancer;
 pub(crate) mod port_changes;
-pub(crate) mod request_balancer;
 pub(crate) mod routing;
 
 use crate::authz::key_sets::KeyStore;
@@ -39,7 +39,7 @@ use drain::DrainViews;
 use imbl::OrdMap;
 use imports::ImportTable;
 use local::{LocalDestination, MeshConfig};
-use request_balancer::PortBalancer;
+use port_balancer::PortBalancer;
 use routing::PortRouting;
 use sealane_balance::connection_picker::CandidateState;
 use sealane_balance::{EndpointHealth, FailoverScope, PortHealth};

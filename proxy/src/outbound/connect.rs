@@ -10,7 +10,7 @@ use super::egress::service_endpoint;
 use super::failure::describe_dial_error;
 use super::probe;
 use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
-use crate::config::snapshot::request_balancer::RequestTarget;
+use crate::config::snapshot::port_balancer::PodTarget;
 use crate::config::snapshot::{DialConfig, UpstreamChoice, UpstreamRoute};
 use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
@@ -124,7 +124,7 @@ impl<'a> ConnectAttempts<'a> {
     }
 
     /// Makes the first attempt go to this target.
-    pub(super) fn prefer(&mut self, target: &RequestTarget, reservation: Option<SlotLease>) {
+    pub(super) fn prefer(&mut self, target: &PodTarget, reservation: Option<SlotLease>) {
         self.preferred = Some(Box::new(PreferredTarget {
             choice: target.choice,
             slot: target.slot,

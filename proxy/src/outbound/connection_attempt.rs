@@ -8,7 +8,7 @@ use super::connect::ConnectAttempts;
 use super::ejections;
 use super::failure::RelayFailure;
 use super::upstream::{self, OpenedUpstream};
-use crate::config::snapshot::request_balancer::{RequestTarget, endpoint_count};
+use crate::config::snapshot::port_balancer::{PodTarget, endpoint_count};
 use crate::config::snapshot::{OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;
@@ -50,7 +50,7 @@ fn default_target<'a>(
     attempts: &ConnectAttempts<'_>,
     port: &'a OutboundPort,
     now: u64,
-) -> Option<(&'a RequestTarget, Option<SlotLease>)> {
+) -> Option<(&'a PodTarget, Option<SlotLease>)> {
     let has_affinity = attempts.call.client.is_some();
     let gateways = port.choices.iter().filter(|choice| choice.via == UpstreamRoute::Gateway);
     let mut with_slots = gateways.filter(|gateway| endpoint_count(gateway, &port.choices) > 1).peekable();

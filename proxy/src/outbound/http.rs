@@ -30,7 +30,6 @@ pub(crate) use upstream::{connect_to_exit, relay_upgraded};
 
 use super::CONNECTION_LIMIT_MESSAGE;
 use super::call::{DelegatedCaller, client_hash};
-use super::ejections;
 use super::test_observer::TestCallObserver;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::workload_index::SourceWorkload;

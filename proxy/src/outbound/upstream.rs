@@ -5,7 +5,7 @@
 //! caller's connections would go to one endpoint.
 
 use super::call::{OutboundCall, pool_key};
-use crate::config::snapshot::request_balancer::endpoint_count;
+use crate::config::snapshot::port_balancer::endpoint_count;
 use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice, UpstreamRoute, tls_name};
 use crate::connections::ConnectionGuard;
 use crate::context::ProxyContext;

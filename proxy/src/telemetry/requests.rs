@@ -98,7 +98,7 @@ impl RequestMetrics {
         registry.register("request_errors", help, self.errors.clone());
         registry.register(
             "request_ejections",
-            "Ejections of endpoints after failed requests",
+            "Ejections of endpoints after failed requests or unanswered TCP connections",
             self.ejections.clone(),
         );
         registry.register(

@@ -1,9 +1,18 @@
 //! The retry budget of one service: it keeps the retries of routes to a share of the requests.
+//!
+//! The default budget also stops retries that do not help, so that they cannot multiply along a chain of services. A request counts
+//! only when all its retries have failed. So during a restart that the route's retries can bridge, none is denied.
 
 use sealane_route::policy::RetryPolicy;
 
 /// The length of the sliding window, in seconds.
 const WINDOW_SECONDS: u64 = 10;
+/// Requests in vain are counted in tenths. Each new request takes one back, so one in ten is retried even if none succeeds.
+const FUTILE_COST: u32 = 10;
+/// The default budget denies the first retry of a request after this many requests that were retried in vain.
+const MAX_FUTILE_REQUESTS: u32 = 4;
+/// A retry that succeeds takes back this many, so retries continue while they save one request in four.
+const HELPFUL_CREDIT: u32 = 3;
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Bucket {
@@ -14,12 +23,15 @@ struct Bucket {
 
 /// The requests and the retries of the last ten seconds.
 #[derive(Debug, Default)]
-pub struct RetryBudget([Bucket; WINDOW_SECONDS as usize]);
+pub struct RetryBudget {
+    buckets: [Bucket; WINDOW_SECONDS as usize],
+    futile: u32,
+}
 
 impl RetryBudget {
     fn bucket(&mut self, now_ms: u64) -> &mut Bucket {
         let second = now_ms / 1000;
-        let bucket = &mut self.0[(second % WINDOW_SECONDS) as usize];
+        let bucket = &mut self.buckets[(second % WINDOW_SECONDS) as usize];
         if bucket.second != second {
             *bucket = Bucket { second, ..Bucket::default() };
         }
@@ -29,11 +41,30 @@ impl RetryBudget {
     /// Counts a request that may be retried.
     pub fn record_request(&mut self, now_ms: u64) {
         self.bucket(now_ms).requests += 1;
+        self.futile = self.futile.saturating_sub(1);
+    }
+
+    /// Whether the default budget lets a request begin its retries. While they do not help, it is charged in advance.
+    pub(super) fn try_first_retry(&mut self) -> bool {
+        let limit = MAX_FUTILE_REQUESTS * FUTILE_COST;
+        let is_allowed = self.futile + FUTILE_COST <= limit + FUTILE_COST / 2;
+        if is_allowed && self.futile + 2 * FUTILE_COST > limit {
+            self.futile += FUTILE_COST;
+        }
+        is_allowed
+    }
+
+    /// Counts the end of a request that was retried.
+    pub fn record_result(&mut self, has_succeeded: bool) {
+        self.futile = match has_succeeded {
+            true => self.futile.saturating_sub(HELPFUL_CREDIT * FUTILE_COST),
+            false => (self.futile + FUTILE_COST).min(MAX_FUTILE_REQUESTS * FUTILE_COST).max(self.futile),
+        };
     }
 
     /// Counts a retry if the budget allows it. It counts from now, not from the end of its backoff.
     pub fn try_retry(&mut self, policy: &RetryPolicy, now_ms: u64) -> bool {
-        let recent = self.0.iter().filter(|bucket| bucket.second + WINDOW_SECONDS > now_ms / 1000);
+        let recent = self.buckets.iter().filter(|bucket| bucket.second + WINDOW_SECONDS > now_ms / 1000);
         let (requests, retries) = recent.fold((0, 0), |sum, b| (sum.0 + b.requests, sum.1 + b.retries));
         let share = requests * u64::from(policy.budget_percent) / 100;
         let is_allowed = retries < share + u64::from(policy.min_per_second) * WINDOW_SECONDS;

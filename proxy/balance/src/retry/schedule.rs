@@ -11,6 +11,8 @@ const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_DOUBLINGS: u32 = 3;
 /// The longest pushback for which a request is held. After a longer one, the client gets the response.
 const MAX_PUSHBACK: Duration = Duration::from_secs(30);
+/// A request is not retried after its connection broke at this many pods. It may be what kills them.
+const MAX_BROKEN_PODS: usize = 2;
 
 /// The retry settings that apply to a request.
 #[derive(Debug, Clone, Copy, Default)]
@@ -52,6 +54,16 @@ impl RetryRules<'_> {
             .unwrap_or(0)
     }
 
+    /// Whether a TrafficPolicy states a budget. One that only names gRPC codes has the default.
+    fn has_stated_budget(self) -> bool {
+        let default = RetryPolicy::default();
+        self.policy.is_some_and(|policy| {
+            policy.grpc_codes.is_empty()
+                || (policy.budget_percent, policy.min_per_second)
+                    != (default.budget_percent, default.min_per_second)
+        })
+    }
+
     fn base_backoff(self) -> Duration {
         let written = self.route.and_then(|retry| retry.backoff.as_ref());
         written.map_or(DEFAULT_BACKOFF, |backoff| backoff.non_zero().unwrap_or_default())
@@ -85,6 +97,8 @@ pub enum RetryDenial {
     Pushback,
     /// The backoff would pass the deadline. The attempt's own error tells the client more than a timeout.
     Deadline,
+    /// The connection has broken at two pods.
+    BrokenPods,
     /// The retry budget is exhausted.
     OverBudget,
 }
@@ -94,9 +108,23 @@ pub enum RetryDenial {
 pub struct RetrySchedule {
     retries: u32,
     doublings: u32,
+    broken_pods: Vec<u64>,
 }
 
 impl RetrySchedule {
+    /// Notes that the connection or the stream of an attempt has broken at this pod.
+    pub fn record_broken(&mut self, pod: u64) {
+        if !self.broken_pods.contains(&pod) {
+            self.broken_pods.push(pod);
+        }
+    }
+
+    /// Whether the request has had a retry. Its end then belongs into [`RetryBudget::record_result`].
+    #[must_use]
+    pub fn has_retried(&self) -> bool {
+        self.retries > 0
+    }
+
     /// Takes a retry from the rules and the budget, and returns the pause before it. `roll` is random, from 0 to 1.
     ///
     /// # Errors
@@ -113,6 +141,9 @@ impl RetrySchedule {
         if self.retries >= rules.max_retries(cause) {
             return Err(RetryDenial::NoAttemptsLeft);
         }
+        if self.broken_pods.len() >= MAX_BROKEN_PODS {
+            return Err(RetryDenial::BrokenPods);
+        }
         let backoff = match limits.pushback {
             None => (rules.base_backoff() * (1 << self.doublings)).mul_f64(1.0 + roll / 2.0),
             Some(Pushback::Delay(delay)) if delay <= MAX_PUSHBACK => delay,
@@ -121,7 +152,8 @@ impl RetrySchedule {
         if limits.time_left.is_some_and(|left| backoff >= left) {
             return Err(RetryDenial::Deadline);
         }
-        if !budget.try_retry(rules.policy.unwrap_or(&RetryPolicy::default()), now_ms) {
+        let may_help = self.has_retried() || rules.has_stated_budget() || budget.try_first_retry();
+        if !may_help || !budget.try_retry(rules.policy.unwrap_or(&RetryPolicy::default()), now_ms) {
             return Err(RetryDenial::OverBudget);
         }
         self.retries += 1;

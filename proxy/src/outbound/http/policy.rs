@@ -4,7 +4,8 @@ use crate::config::snapshot::routing::PortRouting;
 use crate::telemetry::requests::RetryResult;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sealane_balance::retry::{RetryDenial, RetryLimits, RetryRules, RetrySchedule};
+use sealane_balance::outcome::Outcome;
+use sealane_balance::retry::{RetryBudget, RetryDenial, RetryLimits, RetryRules, RetrySchedule};
 use sealane_core::diagnostics::requests::ProxyErrorCause;
 use sealane_http::{ProxyError, ProxyErrorKind, RetryCause};
 use sealane_route::duration::RouteDuration;
@@ -13,7 +14,7 @@ use sealane_route::policy::RetryPolicy;
 use sealane_route::table::{Backend, Retry, Rule};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -44,7 +45,7 @@ impl WaitTimes {
 pub(super) struct RequestPolicy {
     routing: Arc<PortRouting>,
     retry: Option<Retry>,
-    schedule: RetrySchedule,
+    pub(super) schedule: RetrySchedule,
     /// The timeout of the whole request, and when it expires.
     request_timeout: Option<(Duration, Instant)>,
     attempt_timeout: Option<Duration>,
@@ -54,6 +55,8 @@ pub(super) struct RequestPolicy {
     wait_times: WaitTimes,
     permit: Option<OwnedSemaphorePermit>,
     has_client_closed: bool,
+    /// That of the last attempt.
+    pub(super) outcome: Option<Outcome>,
 }
 
 impl RequestPolicy {
@@ -84,15 +87,10 @@ impl RequestPolicy {
             wait_times: WaitTimes { injected_delay: delay.unwrap_or_default(), ..WaitTimes::default() },
             permit: None,
             has_client_closed: false,
+            outcome: None,
         });
         if policy.retry.is_some() || retry_policy(routing).is_some() {
-            // Ignore poisoning: no update under this lock can be left half done.
-            routing
-                .service
-                .retry_budget
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .record_request(now_ms());
+            lock_budget(routing).record_request(now_ms());
         }
         policy.set_timer(None);
         Some(policy)
@@ -177,21 +175,42 @@ impl RequestPolicy {
         let time_left =
             self.request_timeout.map(|(_, deadline)| deadline.saturating_duration_since(Instant::now()));
         limits.time_left = limits.time_left.into_iter().chain(time_left).min();
-        let scheduled = {
-            // Ignore poisoning: no update under this lock can be left half done.
-            let mut budget = self.routing.service.retry_budget.lock().unwrap_or_else(PoisonError::into_inner);
-            self.schedule.try_retry(rules, cause, limits, &mut budget, now_ms(), rand::random())
-        };
+        let scheduled = self.schedule.try_retry(
+            rules,
+            cause,
+            limits,
+            &mut lock_budget(&self.routing),
+            now_ms(),
+            rand::random(),
+        );
         let backoff = match scheduled {
             Ok(backoff) => backoff,
             Err(RetryDenial::OverBudget) => return Some(RetryResult::OverBudget),
-            Err(RetryDenial::NoAttemptsLeft | RetryDenial::Pushback | RetryDenial::Deadline) => return None,
+            Err(
+                RetryDenial::NoAttemptsLeft
+                | RetryDenial::Pushback
+                | RetryDenial::Deadline
+                | RetryDenial::BrokenPods,
+            ) => return None,
         };
         self.set_timer(None);
         self.wait_times.backoff.get_or_insert_default();
         self.wait = Some(sleep(backoff).map(|()| Ok(None)).boxed());
         Some(RetryResult::Retried)
     }
+}
+
+impl Drop for RequestPolicy {
+    fn drop(&mut self) {
+        if self.schedule.has_retried() && self.outcome != Some(Outcome::Cancelled) {
+            lock_budget(&self.routing).record_result(self.outcome == Some(Outcome::Success));
+        }
+    }
+}
+
+fn lock_budget(routing: &PortRouting) -> MutexGuard<'_, RetryBudget> {
+    // Ignore poisoning: no update under this lock can be left half done.
+    routing.service.retry_budget.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn retry_policy(routing: &PortRouting) -> Option<&RetryPolicy> {

@@ -7,19 +7,20 @@ use super::policy::RequestPolicy;
 use super::tls_upstream;
 use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
-use crate::config::snapshot::request_balancer::RequestTarget;
+use crate::config::snapshot::port_balancer::PodTarget;
 use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{DrawPurpose, OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::outbound::call::{client_draw, client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::outbound::egress::service_endpoint;
+use crate::outbound::ejections;
 use crate::session::request_endpoint::RequestPoolKey;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{RetryResult, ServiceRequests};
 use sealane_balance::hash::stable_hash;
 use sealane_balance::outcome::Outcome;
 use sealane_balance::retry::RetryLimits;
-use sealane_balance::{Attempt, PickRequest};
+use sealane_balance::{Attempt, FailoverScope, PickRequest};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::http2::IsolationPermit;
@@ -172,7 +173,7 @@ impl<'a> ServiceSelector<'a> {
     }
 
     /// The target that was picked for the last attempt, and the one that got it. They differ if the connection failed over.
-    fn last_targets(&self) -> Option<[&RequestTarget; 2]> {
+    fn last_targets(&self) -> Option<[&PodTarget; 2]> {
         let targets = &self.port.as_ref()?.balancer().targets;
         let picked = &targets[self.target?];
         let other =
@@ -248,6 +249,9 @@ impl<'a> ServiceSelector<'a> {
 
     /// Counts the outcome of the current attempt for or against its pod.
     pub(super) fn end_attempt(&mut self, outcome: Outcome) {
+        if let Some(policy) = &mut self.policy {
+            policy.outcome = Some(outcome);
+        }
         let (Some(attempt), Some(port)) = (self.attempt.take(), &self.port) else { return };
         // The outcome is not the picked pod's, if its connection failed over to another.
         if self.last_targets().is_some_and(|[picked, reached]| picked.pod != reached.pod) {
@@ -255,7 +259,7 @@ impl<'a> ServiceSelector<'a> {
         }
         let ejections =
             attempt.end(outcome, self.policy.as_ref().and_then(|policy| policy.consecutive_errors()));
-        super::ejections::record(&self.client.context.metrics, self.service(), port, ejections, outcome);
+        ejections::record(&self.client.context.metrics, self.service(), port, ejections, outcome);
     }
 
     /// The backend's port in the current configuration; `None` if it is gone.
@@ -294,7 +298,7 @@ impl<'a> ServiceSelector<'a> {
             key: self.affinity.key(),
             session_pod: self.affinity.session_pod().or_else(|| port.affinity_pod(by_address?)),
             tried: &self.tried_pods,
-            fails_over: self.fails_over,
+            scope: if self.fails_over { FailoverScope::AnyCluster } else { FailoverScope::FirstClusters },
             may_probe: self.client.test.is_none(),
             ..PickRequest::default()
         };
@@ -310,6 +314,15 @@ impl<'a> ServiceSelector<'a> {
     fn mark_tried(&mut self) {
         let pods = self.last_targets().map(|targets| targets.map(|target| target.pod));
         self.tried_pods.extend(pods.into_iter().flatten());
+    }
+
+    /// Notes that the connection has broken at the last attempt's pod. The request may have killed it.
+    #[cold]
+    fn mark_broken(&mut self) {
+        let pod = self.last_targets().map(|[_, reached]| reached.pod);
+        if let Some((policy, pod)) = self.policy.as_mut().zip(pod) {
+            policy.schedule.record_broken(pod);
+        }
     }
 
     /// The first endpoint, if the pod's EgressPolicies refuse all of them.
@@ -476,6 +489,8 @@ impl EndpointSelector for ServiceSelector<'_> {
                 self.attempt = None
             }
             RequestEvent::Resent => self.mark_tried(),
+            RequestEvent::Failed(AttemptFailure::Broken | AttemptFailure::Stale)
+            | RequestEvent::SidecarError(Outcome::BrokenResponse, _) => self.mark_broken(),
             RequestEvent::Retried(_) => {
                 self.mark_tried();
                 self.is_retry_due = true;

@@ -5,7 +5,7 @@ use super::failure_summary::summarize;
 use super::transport::ClientTransport;
 use super::{DelegatedClient, HttpClient};
 use crate::balance::retry::{ReplayState, RetryDecision};
-use crate::config::snapshot::request_balancer::endpoint_count;
+use crate::config::snapshot::port_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UndialableReason, UpstreamChoice};
 use crate::connections::{ConnectionGuard, ConnectionUsage, RevocationReason, RoutedTo};
 use crate::context::ProxyContext;

@@ -16,7 +16,7 @@ use std::sync::{Arc, LazyLock};
 
 /// A pod, and one route to it.
 #[derive(Debug)]
-pub(crate) struct RequestTarget {
+pub(crate) struct PodTarget {
     /// The index of the route among the port's candidates.
     pub(crate) choice: usize,
     /// The endpoint's number among those that the candidate reaches.
@@ -35,7 +35,7 @@ pub(crate) struct RequestTarget {
 #[derive(Debug)]
 pub(crate) struct PortBalancer {
     pub(crate) pods: Balancer,
-    pub(crate) targets: Vec<RequestTarget>,
+    pub(crate) targets: Vec<PodTarget>,
     /// For each pod of the balancer, its targets.
     routes: Vec<Range<usize>>,
 }
@@ -79,7 +79,7 @@ impl PortBalancer {
                 .filter(|other| other.is_same_gateway(choice));
             let listing_gateway = same_gateway.find_map(|other| other.health.gateway());
             for (slot, endpoint) in (0..slots).zip(dial.pool.request_endpoints(slots)) {
-                targets.push(RequestTarget {
+                targets.push(PodTarget {
                     choice: index,
                     slot,
                     slots,
@@ -89,10 +89,9 @@ impl PortBalancer {
                 });
             }
         }
-        let key = |target: &RequestTarget| (choices[target.choice].order(), target.pod);
-        let weight = |target: &RequestTarget| {
-            (u64::from(choices[target.choice].share) << 16) / u64::from(target.slots)
-        };
+        let key = |target: &PodTarget| (choices[target.choice].order(), target.pod);
+        let weight =
+            |target: &PodTarget| (u64::from(choices[target.choice].share) << 16) / u64::from(target.slots);
         targets.sort_by_key(key);
         let (mut specs, mut routes, mut start) = (Vec::new(), Vec::new(), 0);
         for same in targets.chunk_by(|a, b| key(a) == key(b)) {
@@ -115,7 +114,7 @@ impl PortBalancer {
     }
 
     /// The targets of the balancer's pod at this position.
-    pub(crate) fn targets_of(&self, position: usize) -> &[RequestTarget] {
+    pub(crate) fn targets_of(&self, position: usize) -> &[PodTarget] {
         &self.targets[self.routes[position].clone()]
     }
 
@@ -130,7 +129,7 @@ impl PortBalancer {
     ) -> Option<(Attempt, usize)> {
         [false, true].into_iter().find_map(|includes_ejected| {
             let is_up = |at: usize| {
-                let RequestTarget { choice, listing_gateway, .. } = &self.targets[at];
+                let PodTarget { choice, listing_gateway, .. } = &self.targets[at];
                 listing_gateway
                     .iter()
                     .chain([&choices[*choice].health])

@@ -5,7 +5,7 @@
 //! Failures of connections that began before the last ejection ended are ignored. They may share one cause, as when an
 //! application restarts under a dozen connections.
 //!
-//! An unresponsive endpoint gets no trial connection: it stays ejected while [`reprobe`](super::reprobe) probes it.
+//! An unresponsive endpoint gets no trial connection: it stays ejected while the proxy probes it in the background.
 //!
 //! Health state is lock-free. The configuration owns the entries, keyed by (address, cluster, service, port).
 
@@ -19,7 +19,7 @@ const TRIAL_TIMEOUT_MS: u64 = 5_000;
 
 /// The ejection state of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum EjectionState {
+pub enum EjectionState {
     /// No recent failure.
     Healthy,
     /// The ejection period is over, and a trial connection is allowed.
@@ -30,7 +30,7 @@ pub(crate) enum EjectionState {
 
 /// The outlier detection state of one endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct EndpointHealth {
+pub struct EndpointHealth {
     failures: AtomicU32,
     /// When the ejection ends, or when the trial connection to a half-open endpoint times out. 0 means healthy.
     ejected_until: AtomicU64,
@@ -44,17 +44,17 @@ pub(crate) struct EndpointHealth {
 
 impl EndpointHealth {
     /// Makes this the state of a route through a gateway.
-    pub(crate) fn set_gateway(&self, gateway: &Arc<EndpointHealth>) {
+    pub fn set_gateway(&self, gateway: &Arc<EndpointHealth>) {
         self.gateway.get_or_init(|| Arc::clone(gateway));
     }
 
     /// The state of the gateway, if this is a route to a discovered endpoint.
-    pub(crate) fn gateway(&self) -> Option<&Arc<EndpointHealth>> {
+    pub fn gateway(&self) -> Option<&Arc<EndpointHealth>> {
         self.gateway.get()
     }
 
     /// The ejection state at `now`.
-    pub(crate) fn state(&self, now: u64) -> EjectionState {
+    pub fn state(&self, now: u64) -> EjectionState {
         let own = self.own_state(now);
         self.gateway().map_or(own, |gateway| own.max(gateway.own_state(now)))
     }
@@ -69,7 +69,7 @@ impl EndpointHealth {
 
     /// Claims the single trial connection that a half-open endpoint gets. Returns false if another connection has claimed
     /// it.
-    pub(crate) fn claim_trial(&self, now: u64) -> bool {
+    pub fn claim_trial(&self, now: u64) -> bool {
         let of_gateway = self.gateway().is_some_and(|gateway| gateway.claim_own_trial(now));
         self.claim_own_trial(now) || of_gateway
     }
@@ -85,7 +85,7 @@ impl EndpointHealth {
     }
 
     /// Records the failure of a connection that started at `began`. Returns true if this ejects a healthy endpoint.
-    pub(crate) fn record_failure(&self, began: u64, now: u64) -> bool {
+    pub fn record_failure(&self, began: u64, now: u64) -> bool {
         let over = self.last_ejection_end.load(Ordering::Relaxed);
         let period = (INITIAL_EJECTION_PERIOD_MS << self.failures.load(Ordering::Relaxed).min(16))
             .min(MAX_EJECTION_PERIOD_MS);
@@ -102,23 +102,23 @@ impl EndpointHealth {
     }
 
     /// Claims the right to run this endpoint's background probe. Returns false if a probe is already running.
-    pub(super) fn start_probing(&self) -> bool {
+    pub fn start_probing(&self) -> bool {
         !self.is_probing.swap(true, Ordering::Relaxed)
     }
 
     /// Marks the background probe as ended.
-    pub(super) fn stop_probing(&self) {
+    pub fn stop_probing(&self) {
         self.is_probing.store(false, Ordering::Relaxed);
     }
 
     /// Whether the endpoint is ejected because it did not respond.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub fn is_silent(&self) -> bool {
         self.ejected_until.load(Ordering::Relaxed) != 0 && self.is_probing.load(Ordering::Relaxed)
             || self.gateway().is_some_and(|gateway| gateway.is_silent())
     }
 
     /// Records a success, which ends the ejection.
-    pub(crate) fn record_success(&self) {
+    pub fn record_success(&self) {
         self.gateway().inspect(|gateway| gateway.record_success());
         // Write only if the endpoint was ejected. It is almost always healthy already, and the write would invalidate a
         // cache line that all connections share.
@@ -130,7 +130,7 @@ impl EndpointHealth {
     }
 
     /// The endpoint's number of consecutive failures, and its remaining ejection time in milliseconds.
-    pub(crate) fn stats(&self, now: u64) -> (u32, u64) {
+    pub fn stats(&self, now: u64) -> (u32, u64) {
         (
             self.failures.load(Ordering::Relaxed),
             self.ejected_until.load(Ordering::Relaxed).saturating_sub(now),

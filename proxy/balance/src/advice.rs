@@ -1,0 +1,165 @@
+//! What the callers of a port tell their agent, and the advice that comes back. The agent's side is in `advisor`.
+//!
+//! A caller reports only while it sees failures. Its own results outweigh advice: it leaves a cluster on advice only after a failure
+//! of its own there, or if it has no recent result and several callers agree.
+
+use crate::balancer::Balancer;
+use crate::health::{PortHealth, lock};
+use crate::port_stats::Tally;
+use std::collections::BTreeMap;
+
+/// Advice expires after this time, unless the agent repeats it.
+pub const ADVICE_TTL_MS: u64 = 15_000;
+/// A caller reports for this long after its last failure.
+pub(crate) const REPORT_PERIOD_MS: u64 = 60_000;
+
+/// A caller's own result outweighs advice for this long.
+const OWN_RESULT_TTL_MS: u64 = 30_000;
+/// After this many successes against the advice, a failure is no reason to follow it.
+const CONTRADICTING_SUCCESSES: u32 = 8;
+
+/// One caller's results at one cluster, since its last report.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClusterReport {
+    /// The hash of the cluster, as in [`PodSpec`](crate::PodSpec).
+    pub cluster: u64,
+    /// The number of successful attempts.
+    pub successes: u32,
+    /// The number of failed attempts.
+    pub failures: u32,
+    /// Whether the caller has ejected the cluster, and has seen no sign of a recovery.
+    pub is_ejected: bool,
+}
+
+/// What the callers together know about a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// It fails, and no other cluster has been tried enough.
+    Failing,
+    /// It fails, and another cluster does clearly better.
+    Worse,
+    /// It is ejected, but its latest requests have succeeded.
+    Recovered,
+}
+
+/// The agent's advice about one cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClusterAdvice {
+    /// The hash of the cluster.
+    pub cluster: u64,
+    /// The conclusion.
+    pub verdict: Verdict,
+    /// Whether it rests on the reports of more than one caller.
+    pub is_confirmed: bool,
+}
+
+/// A locality's advice, and its results for the next report.
+#[derive(Debug, Default)]
+pub(crate) struct AdviceState {
+    /// The advice and when it expires, and the successes since it began.
+    current: Option<(ClusterAdvice, u64)>,
+    successes: u32,
+    unreported: Tally,
+    /// Whether advice has ejected the locality outside an attempt, and the proxy has not asked for that yet.
+    has_new_ejection: bool,
+}
+
+/// Advice, beside the caller's own results.
+pub(crate) struct WeighedAdvice {
+    pub(crate) verdict: Verdict,
+    pub(crate) expires_ms: u64,
+    /// Whether the caller's last request there has failed, and few have succeeded.
+    pub(crate) has_own_failure: bool,
+    /// Whether several callers agree, and this one has no recent result.
+    pub(crate) is_sufficient: bool,
+}
+
+impl AdviceState {
+    fn current(&self, now: u64) -> Option<(ClusterAdvice, u64)> {
+        self.current.filter(|(_, expires_ms)| now < *expires_ms)
+    }
+
+    fn replace(&mut self, advice: Option<(ClusterAdvice, u64)>, now: u64) {
+        if self.current(now).is_none() {
+            self.successes = 0;
+        }
+        self.current = advice;
+    }
+
+    pub(crate) fn record(&mut self, is_failure: bool, is_reported: bool) {
+        self.successes = self.successes.saturating_add((!is_failure).into());
+        self.unreported.failures += u64::from(is_failure);
+        self.unreported.successes += u64::from(!is_failure && is_reported);
+    }
+
+    pub(crate) fn weigh(
+        &self,
+        last_result_ms: Option<u64>,
+        is_failure: bool,
+        now: u64,
+    ) -> Option<WeighedAdvice> {
+        let (ClusterAdvice { verdict, is_confirmed, .. }, expires_ms) = self.current(now)?;
+        let has_result = last_result_ms.is_some_and(|at| now < at + OWN_RESULT_TTL_MS);
+        let has_own_failure = has_result && is_failure && self.successes < CONTRADICTING_SUCCESSES;
+        Some(WeighedAdvice {
+            verdict,
+            expires_ms,
+            has_own_failure,
+            is_sufficient: is_confirmed && !has_result,
+        })
+    }
+}
+
+impl PortHealth {
+    /// The results since the last report; empty if the port has had no recent failure, and has no ejected cluster.
+    pub fn take_report(&self, now: u64) -> Vec<ClusterReport> {
+        let stats = lock(&self.stats);
+        let mut clusters = BTreeMap::new();
+        for (&(cluster, _), locality) in lock(&self.localities).iter() {
+            let mut locality = lock(locality);
+            let results = std::mem::take(&mut locality.advice.unreported);
+            let is_ejected = locality.ejection.as_ref().is_some_and(|ejection| ejection.is_confirmed(now));
+            let report = clusters.entry(cluster).or_insert(ClusterReport {
+                cluster,
+                is_ejected,
+                ..Default::default()
+            });
+            report.successes = report.successes.saturating_add(results.successes as u32);
+            report.failures = report.failures.saturating_add(results.failures as u32);
+            report.is_ejected &= is_ejected;
+        }
+        let is_active = now < stats.last_attempt_ms + REPORT_PERIOD_MS;
+        let has_news =
+            |report: &ClusterReport| report.successes > 0 || report.failures > 0 || report.is_ejected;
+        clusters.into_values().filter(|report| is_active && has_news(report)).collect()
+    }
+
+    /// Replaces the port's advice. It applies to clusters that a balancer lists later, too.
+    pub fn advise(&self, advice: &[ClusterAdvice], received_ms: u64) {
+        *lock(&self.advice) = (advice.to_vec(), received_ms + ADVICE_TTL_MS);
+        self.apply_advice(received_ms);
+    }
+
+    pub(crate) fn apply_advice(&self, now: u64) {
+        let stats = &mut *lock(&self.stats);
+        let (advice, expires_ms) = &*lock(&self.advice);
+        for ((cluster, _), locality) in lock(&self.localities).iter() {
+            let advice = advice.iter().find(|advice| advice.cluster == *cluster);
+            let locality = &mut *lock(locality);
+            locality.advice.replace(advice.map(|advice| (*advice, *expires_ms)), now);
+            locality.advice.has_new_ejection |= locality.follow_advice(stats, now);
+        }
+    }
+}
+
+impl Balancer {
+    /// The position of one pod of each locality that advice has ejected outside an attempt, since the last call.
+    #[must_use]
+    pub fn take_advice_ejections(&self) -> Vec<usize> {
+        let ejected = self.pods().filter(|pod| {
+            let mut locality = lock(&pod.locality.state);
+            std::mem::take(&mut locality.advice.has_new_ejection) && locality.ejection.is_some()
+        });
+        ejected.map(|pod| pod.position).collect()
+    }
+}

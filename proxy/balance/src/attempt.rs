@@ -1,0 +1,237 @@
+//! One attempt of a request or a connection at a pod, and how its result adds to the port's health.
+
+use crate::health::{PortHealth, Shared, lock};
+use crate::load_limit::LoadLimit;
+use crate::locality::LocalityState;
+use crate::observation::{AttemptFlags, ConnectionEnd, Latency, Observation};
+use crate::outcome::Outcome;
+use crate::pod::PodState;
+use crate::port_stats::{PortStats, Sample};
+use crate::slowness::LatencySample;
+use crate::trial::TrialDraw;
+use std::sync::Arc;
+
+/// The latency of a response counts for its locality if the response ends within this time of its head.
+const MAX_LATENCY_AGE_MS: u64 = 1_000;
+/// A request that is cancelled this late, while its locality answers others, is a long poll or a watch.
+const MIN_LONG_POLL_MS: u64 = 15_000;
+
+/// Which ejections an outcome has begun or ended. The numbers are positions in the balancer's list of pods.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EjectionChanges {
+    /// The attempt's pod.
+    pub pod: Option<usize>,
+    /// One pod of an ejected locality.
+    pub locality_of: Option<usize>,
+    /// The attempt's pod, if it or its locality has completed the slow start.
+    pub recovered: Option<usize>,
+}
+
+/// Why an attempt goes to its pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AttemptKind {
+    Regular,
+    /// The pod or its locality is in the slow start after an ejection.
+    Recovery,
+    PodProbe,
+    LocalityProbe,
+}
+
+/// An attempt's part in a trial.
+#[derive(Debug)]
+pub(crate) struct TrialEntry {
+    /// The pod that was picked before the draw, and its locality.
+    pub(crate) position: usize,
+    pub(crate) locality: Shared<LocalityState>,
+    pub(crate) draw: TrialDraw,
+}
+
+/// A request in flight at one pod, or a TCP connection that waits for its first byte. If it is dropped without [`Attempt::end`], it counts neither for nor against the pod.
+#[derive(Debug)]
+pub struct Attempt {
+    /// The pod's position in the balancer's list.
+    pub position: usize,
+    /// What has happened to the attempt so far.
+    pub flags: AttemptFlags,
+    pub(crate) observation: Observation,
+    pub(crate) health: Arc<PortHealth>,
+    pub(crate) pod: Shared<PodState>,
+    pub(crate) locality: Shared<LocalityState>,
+    pub(crate) kind: AttemptKind,
+    pub(crate) trial: Option<TrialEntry>,
+    /// The slow or cold locality that has given the request up.
+    pub(crate) excess_of: Option<Shared<LocalityState>>,
+    /// Whether an earlier priority has pods that can be reached.
+    pub(crate) is_standby: bool,
+    /// Set if the attempt counts against its locality's limit.
+    pub(crate) concurrency: Option<f32>,
+    pub(crate) key: Option<u64>,
+    /// The port's sequence number at the pick.
+    pub(crate) began: u64,
+    pub(crate) began_ms: u64,
+    /// Whether the attempt has cost its client a failure.
+    pub(crate) has_failed: bool,
+}
+
+impl Attempt {
+    pub(crate) fn is_diverted(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.draw.is_diverted)
+    }
+
+    pub(crate) fn is_probe(&self) -> bool {
+        matches!(self.kind, AttemptKind::PodProbe | AttemptKind::LocalityProbe)
+    }
+
+    /// Records the head of the final response. `latency` is `None` if the request is not completely sent.
+    pub fn record_response(&mut self, status: u16, latency: Option<Latency>, now: u64) {
+        self.observation = Observation::of_response(status, latency, now);
+        let is_answer =
+            self.observation.response == Some(Outcome::Success) && !self.flags.is_refused_by_authorizer;
+        // The time of a failure says nothing about the pod's speed, and a fast rejection must not make the pod attractive.
+        if let Some(latency_ms) = latency.filter(|_| is_answer).map(Latency::application_ms) {
+            let load = &mut lock(&self.pod).load;
+            if !self.observation.is_client_error || latency_ms > load.latency_ms(now) {
+                load.record_latency(latency_ms, now);
+            }
+        }
+    }
+
+    /// Records the gRPC status, from the head or the trailers.
+    pub fn record_grpc_status(&mut self, status: u8) {
+        self.observation.set_grpc_status(status);
+    }
+
+    /// Records how long the attempt has waited, if it ends by a timeout or a cancellation before its response.
+    pub fn record_wait(&self, wait: Latency, now: u64) {
+        if self.observation.response.is_none() {
+            lock(&self.pod).load.record_latency(wait.application_ms(), now);
+        }
+    }
+
+    /// Ends the attempt of a TCP connection, at its first byte from the server or at its end.
+    pub fn end_connection(mut self, end: ConnectionEnd, now: u64) -> EjectionChanges {
+        if let ConnectionEnd::Answered(latency) = end {
+            self.record_response(200, Some(latency), now);
+        }
+        self.observation.is_closed_unanswered = matches!(end, ConnectionEnd::ClosedByServer { .. });
+        let has_successes = lock(&self.health.stats).total.successes > 0;
+        end.outcome(has_successes).map(|outcome| self.record(outcome, None, now)).unwrap_or_default()
+    }
+
+    /// Ends the attempt of a request. `consecutive_errors` is the TrafficPolicy's rule for ejecting a pod, if it has one.
+    pub fn end(self, outcome: Outcome, consecutive_errors: Option<u32>, now: u64) -> EjectionChanges {
+        let has_successes = || lock(&self.health.stats).total.successes > 0;
+        let counted = self.observation.counted_outcome(outcome, self.flags, has_successes);
+        counted.map(|outcome| self.record(outcome, consecutive_errors, now)).unwrap_or_default()
+    }
+
+    fn record(mut self, outcome: Outcome, consecutive_errors: Option<u32>, now: u64) -> EjectionChanges {
+        let mut ejections = EjectionChanges::default();
+        let (stats, pod) = (&mut *lock(&self.health.stats), &mut *lock(&self.pod));
+        stats.sequence += 1;
+        let is_failure = !matches!(outcome, Outcome::Success | Outcome::RefusedByMesh);
+        let sample = Sample {
+            is_failure,
+            is_cancelled: outcome == Outcome::Cancelled,
+            is_rejected: !is_failure && self.observation.is_client_error,
+            key: self.key,
+            began: self.began,
+            now,
+        };
+        let is_ejected = |pod: &PodState| pod.ejection.is_some() || lock(&self.locality).ejection.is_some();
+        let was_ejected = is_ejected(pod);
+        if !was_ejected && !self.is_diverted() {
+            let is_usual_response = !is_failure && !self.is_standby;
+            let is_outlier = pod.compare(&sample, stats, consecutive_errors)
+                || is_usual_response && pod.compare_rejections(&sample, stats);
+            ejections.pod = is_outlier.then_some(self.position);
+        }
+        pod.record(&sample, stats);
+        // Such a request is sent again, and connection failures have their own failover.
+        if outcome == Outcome::NotDelivered {
+            return ejections;
+        }
+        ejections.locality_of = self.record_at_locality(outcome, sample, stats);
+        ejections.recovered = (was_ejected && !is_ejected(pod)).then_some(self.position);
+        self.has_failed = is_failure || sample.is_rejected && pod.ejection.is_some();
+        ejections
+    }
+
+    /// Returns the latency of a successful response.
+    fn record_load(&self, load: &mut LoadLimit, sample: &Sample, stats: &mut PortStats) -> Option<f64> {
+        // The head of a long response is too old to say anything about the present.
+        let is_recent = |(_, head_ms): &(Latency, u64)| sample.now < head_ms + MAX_LATENCY_AGE_MS;
+        let (latency, _) = self
+            .observation
+            .latency
+            .filter(is_recent)
+            .filter(|_| !sample.is_failure && !sample.is_rejected)?;
+        let sample = LatencySample {
+            latency,
+            is_standby: self.is_standby,
+            in_flight: stats.in_flight,
+            now: sample.now,
+        };
+        load.record(sample, self.concurrency, &mut stats.latency);
+        Some(latency.total_ms)
+    }
+
+    /// Returns the position of a pod of the locality that the outcome ejects.
+    fn record_at_locality(
+        &self,
+        outcome: Outcome,
+        mut sample: Sample,
+        stats: &mut PortStats,
+    ) -> Option<usize> {
+        let mut locality = lock(&self.locality);
+        let latency_ms = self.record_load(&mut locality.load, &sample, stats);
+        if self.is_standby {
+            let LocalityState { standby, run, .. } = &mut *locality;
+            if self.observation.is_closed_unanswered {
+                standby.pacer.record_refusal(sample.now);
+            }
+            standby.record_overload(outcome, run.len, &stats.usual_outcomes, sample.now);
+            sample.is_failure = standby.is_failure(outcome, &sample, stats);
+        } else {
+            stats.usual_outcomes.record(outcome);
+        }
+        let is_long_poll = sample.is_cancelled
+            && sample.now >= self.began_ms + MIN_LONG_POLL_MS
+            && (stats.total.successes == 0 || locality.last_success_ms > Some(self.began_ms));
+        let is_in_use = locality.ejection.is_none();
+        drop(locality);
+        if is_in_use && self.kind == AttemptKind::Regular && !self.is_diverted() {
+            stats.record_baseline(&sample);
+        }
+        // A pod that is known to fail says nothing new about its locality.
+        if is_long_poll || sample.is_failure && self.kind == AttemptKind::PodProbe {
+            return None;
+        }
+        if let Some(slow) = &self.excess_of {
+            lock(slow).record_excess(&sample, latency_ms, stats);
+        }
+        let trial = self
+            .trial
+            .as_ref()
+            .filter(|trial| lock(&trial.locality).record_trial(trial.draw, &sample, stats));
+        let is_ejected_on_advice = lock(&self.locality).record(&sample, stats, self.is_diverted());
+        trial.map(|trial| trial.position).or(is_ejected_on_advice.then_some(self.position))
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let mut stats = lock(&self.health.stats);
+        stats.in_flight -= 1;
+        lock(&self.pod).load.in_flight -= 1;
+        if self.concurrency.is_some() {
+            lock(&self.locality).load.end(self.began_ms);
+        }
+        if self.is_probe() && !self.has_failed {
+            stats.refund_probe();
+        }
+        if self.is_diverted() {
+            lock(&self.locality).end_trial_request(self.began_ms);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The adaptive concurrency limit of a slow locality, and the slow start of a cold one. The excess goes to another locality.
+//!
+//! There is no limit until the locality is [slow](crate::slowness). From then on, a response that took twice the target latency at
+//! a concurrency of eight moves the limit towards four, and a fast one raises it. A limit below one is the probability with which an
+//! idle caller may send. So the same rule holds for one busy caller and for many quiet ones.
+
+use crate::peak_ewma::{MIN_SLOW_START_SHARE, SLOW_START_PERIOD_MS};
+use crate::port_stats::PortStats;
+use crate::slowness::{LatencySample, LimitState, PortLatency, Slowness};
+use std::collections::VecDeque;
+
+/// A locality counts as cold for this long after the beginning of its slow start.
+const COLD_PERIOD_MS: u64 = 30_000;
+/// The requests that remain at the lowest limit show when the locality has recovered.
+const MIN_LIMIT: f64 = 0.05;
+/// A response moves the limit towards its concurrency times the target over its latency. That ratio has these bounds.
+const MIN_RATIO: f64 = 0.1;
+const MAX_RATIO: f64 = 2.0;
+/// A limit ends after this long without a decrease, if it has grown above one.
+const LIMIT_TTL_MS: u64 = 6_000;
+/// A request counts against the limit for at most this long, so that long polls and streams cannot use it up.
+const REQUEST_TTL_MS: u64 = 3_000;
+/// The share of the excess that may leave at first. It doubles with each response that is faster elsewhere, and halves with each other one.
+const FIRST_EXCESS_SHARE: f64 = 0.1;
+/// The bounds of the exponent, which is called the score.
+const MIN_SCORE: f64 = -10.0;
+const MAX_SCORE: f64 = 6.0;
+/// A negative score loses one point in this time.
+const SCORE_PERIOD_MS: f64 = 25_000.0;
+/// Another locality is faster if its latency is this many times lower.
+const FASTER_FACTOR: f64 = 1.5;
+/// The number of responses over which that latency is averaged.
+const ELSEWHERE_WINDOW: f64 = 8.0;
+
+#[derive(Debug)]
+struct Limit {
+    concurrency: f64,
+    /// When each request in flight began, oldest first.
+    requests: VecDeque<u64>,
+    decreased_ms: u64,
+}
+
+impl Limit {
+    fn new(concurrency: f64, now: u64) -> Box<Self> {
+        Box::new(Limit { concurrency, requests: VecDeque::new(), decreased_ms: now })
+    }
+
+    fn in_flight(&self, now: u64) -> f64 {
+        (self.requests.len() - self.requests.partition_point(|began| began + REQUEST_TTL_MS <= now)) as f64
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LoadLimit {
+    slowness: Slowness,
+    limit: Option<Box<Limit>>,
+    /// The responses that were faster elsewhere, less those that were not, and when the last one came.
+    score: f64,
+    scored_ms: u64,
+    /// The latency of the requests that went elsewhere.
+    elsewhere_ms: f64,
+    slow_start_ms: Option<u64>,
+}
+
+impl LoadLimit {
+    /// The other localities have had the traffic so far, so they need not prove that they are faster.
+    pub(crate) fn begin_slow_start(&mut self, now: u64) {
+        *self = LoadLimit { slow_start_ms: Some(now), score: MAX_SCORE, ..LoadLimit::default() };
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.limit.is_some() || self.slow_start_ms.is_some()
+    }
+
+    /// The probability with which the limit admits the next request.
+    pub(crate) fn admitted_share(&self, now: u64) -> f64 {
+        self.limit.as_ref().map_or(1.0, |limit| (limit.concurrency - limit.in_flight(now)).clamp(0.0, 1.0))
+    }
+
+    pub(crate) fn slow_start_share(&self, now: u64) -> f64 {
+        let progress = |start: u64| now.saturating_sub(start) as f64 / SLOW_START_PERIOD_MS;
+        self.slow_start_ms.map_or(1.0, |start| progress(start).clamp(MIN_SLOW_START_SHARE, 1.0))
+    }
+
+    /// The probability with which the locality keeps a request of its own callers. They leave only for a faster place.
+    pub(crate) fn kept_share(&self, now: u64) -> f64 {
+        let may_leave = (FIRST_EXCESS_SHARE * self.score(now).exp2()).min(1.0);
+        (1.0 - (1.0 - self.admitted_share(now)) * may_leave).min(self.slow_start_share(now))
+    }
+
+    fn score(&self, now: u64) -> f64 {
+        (self.score + now.saturating_sub(self.scored_ms) as f64 / SCORE_PERIOD_MS).min(self.score.max(0.0))
+    }
+
+    /// Counts a request against the limit, if there is one. Returns its concurrency; it then needs [`LoadLimit::end`].
+    pub(crate) fn begin(&mut self, now: u64) -> Option<f32> {
+        let limit = self.limit.as_mut()?;
+        limit.requests.drain(..limit.requests.len() - limit.in_flight(now) as usize);
+        limit.requests.push_back(now);
+        Some(limit.concurrency.min(limit.requests.len() as f64) as f32)
+    }
+
+    pub(crate) fn end(&mut self, began_ms: u64) {
+        if let Some(limit) = &mut self.limit
+            && let Ok(at) = limit.requests.binary_search(&began_ms)
+        {
+            limit.requests.remove(at);
+        }
+    }
+
+    /// `concurrency` is the result of [`LoadLimit::begin`].
+    pub(crate) fn record(&mut self, sample: LatencySample, concurrency: Option<f32>, port: &mut PortLatency) {
+        if self.slow_start_ms.take_if(|start| sample.now >= *start + COLD_PERIOD_MS).is_some()
+            && self.limit.is_none()
+        {
+            self.score = 0.0;
+        }
+        let is_limited = self.limit.is_some();
+        let is_slow_everywhere = !sample.is_standby && self.score < 0.0;
+        let state = LimitState {
+            is_limited,
+            is_cold: self.slow_start_ms.is_some(),
+            is_normal: !is_limited || is_slow_everywhere,
+        };
+        let target_ms = self.slowness.record(sample, state, port);
+        if self.slowness.is_slow || is_limited {
+            self.adapt(sample, concurrency, target_ms);
+        }
+    }
+
+    fn adapt(&mut self, sample: LatencySample, concurrency: Option<f32>, target_ms: f64) {
+        let (LatencySample { latency, in_flight, now, .. }, is_slow) = (sample, self.slowness.is_slow);
+        // A standby's own callers come first, so no other place needs to be faster than it.
+        let elsewhere_ms = if sample.is_standby { 0.0 } else { FASTER_FACTOR * self.elsewhere_ms };
+        let ratio = (target_ms.max(elsewhere_ms) / latency.total_ms).clamp(MIN_RATIO, MAX_RATIO);
+        let limit = self.limit.get_or_insert_with(|| Limit::new(in_flight as f64 * ratio.max(0.5), now));
+        let Some(concurrency) = concurrency else { return };
+        let next = (limit.concurrency * f64::from(concurrency) * ratio).sqrt();
+        if is_slow && ratio < 1.0 {
+            (limit.concurrency, limit.decreased_ms) = (next.min(limit.concurrency).max(MIN_LIMIT), now);
+        } else if ratio > 1.0 {
+            limit.concurrency = limit.concurrency.max(next);
+        }
+        if !is_slow && limit.concurrency > 1.0 && now >= limit.decreased_ms + LIMIT_TTL_MS {
+            (self.limit, self.score, self.elsewhere_ms) = (None, self.score.min(0.0), 0.0);
+        }
+    }
+
+    /// Records the latency of a request that this locality gave up; `None` if it has failed.
+    pub(crate) fn record_excess(&mut self, latency_ms: Option<f64>, stats: &PortStats, now: u64) {
+        let Slowness { slow_ms, is_slow, .. } = self.slowness;
+        let step = match latency_ms {
+            // A slow answer is better than none.
+            None if stats.is_quiet() => f64::MIN,
+            None => -1.0,
+            Some(_) if !is_slow => return,
+            Some(ms) => {
+                self.elsewhere_ms += (ms.min(slow_ms) - self.elsewhere_ms) / ELSEWHERE_WINDOW;
+                // The more long polls the service has, the less a slow response says.
+                f64::from(ms * FASTER_FACTOR < slow_ms)
+                    - f64::from(ms >= slow_ms) * (1.0 - stats.latency.slow_rate()).powi(2)
+            }
+        };
+        (self.score, self.scored_ms) = ((self.score(now) + step).clamp(MIN_SCORE, MAX_SCORE), now);
+    }
+}
