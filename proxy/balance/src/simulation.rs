@@ -1,16 +1,23 @@
 //! Drives the real balancer and retry code in virtual time, through random fleets, request rates and kinds of failure.
 //!
-//! `SEALANE_BALANCE_SEEDS` sets the number of seeds for each promise.
+//! `SEALANE_BALANCE_SEEDS` sets the number of seeds for each promise, and `SEALANE_BALANCE_FIRST_SEED` the first one.
 
 mod affinity;
 mod failover;
+mod fleet;
+mod gray_failures;
+mod history;
 mod no_harm;
+mod pods;
+mod proxy;
+mod retries;
 mod scenario;
 mod world;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use scenario::{Defect, Scenario};
+use std::ops::Range;
 
 const DEFAULT_SEEDS: u64 = 40;
 
@@ -21,17 +28,19 @@ fn ensure(holds: bool, message: String) -> Result<(), String> {
     holds.then_some(()).ok_or(message)
 }
 
-fn seeds() -> u64 {
-    std::env::var("SEALANE_BALANCE_SEEDS").map_or(DEFAULT_SEEDS, |seeds| seeds.parse().unwrap())
+fn seeds() -> Range<u64> {
+    let read = |name, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
+    let first = read("SEALANE_BALANCE_FIRST_SEED", 0);
+    first..first + read("SEALANE_BALANCE_SEEDS", DEFAULT_SEEDS)
 }
 
 /// The balancer decides by statistics, so a promise may be missed for one seed in a hundred.
 fn tolerated_violations() -> usize {
-    (seeds() / 100) as usize
+    seeds().count() / 100
 }
 
 fn violations(promise: Promise, defect: Option<Defect>) -> impl Iterator<Item = String> {
-    (0..seeds()).filter_map(move |seed| {
+    seeds().filter_map(move |seed| {
         let random = &mut SmallRng::seed_from_u64(seed);
         let mut scenario = Scenario { defect, ..Scenario::random(random) };
         promise(&mut scenario, random).err().map(|error| format!("seed {seed}: {error}: {scenario:?}"))
@@ -42,7 +51,7 @@ fn violations(promise: Promise, defect: Option<Defect>) -> impl Iterator<Item = 
 #[track_caller]
 fn check(promise: Promise, defects: &[Defect]) {
     let found: Vec<_> = violations(promise, None).collect();
-    println!("missed for {} of {} seeds", found.len(), seeds());
+    println!("missed for {} of {} seeds", found.len(), seeds().count());
     assert!(found.len() <= tolerated_violations(), "{}", found[..found.len().min(8)].join("\n"));
     for defect in defects {
         assert!(

@@ -1,7 +1,8 @@
 //! Which pod an affinity key gets.
 
+use super::history::share;
+use super::pods::Pods;
 use super::scenario::{Defect, FailureKind, Scenario};
-use super::world::share;
 use super::{check, ensure};
 use crate::hash::mix;
 use crate::{Balancer, PickRequest};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 /// The pods that a new caller picks for 100 users.
 fn pods_of_users(scenario: &Scenario, random: &mut SmallRng) -> Vec<usize> {
-    let balancer = Balancer::new(&Arc::default(), &scenario.pod_specs(), random.random(), 0);
+    let balancer = Balancer::new(&Arc::default(), &Pods::new(scenario).specs(0, 0).1, random.random(), 0);
     let requests = (0..100).map(|user| PickRequest { key: Some(mix(!user)), ..PickRequest::default() });
     requests.map(|request| balancer.pick(request, 0, random).unwrap().position).collect()
 }
@@ -20,8 +21,8 @@ fn pods_of_users(scenario: &Scenario, random: &mut SmallRng) -> Vec<usize> {
 fn callers_agree_and_users_move_only_to_a_new_pod() {
     check(
         |scenario, random| {
-            let (before, new_pod) = (pods_of_users(scenario, random), scenario.clusters[0].pods);
-            scenario.clusters[0].pods += 1;
+            let (before, new_pod) = (pods_of_users(scenario, random), scenario.places[0].pods);
+            scenario.places[0].pods += 1;
             let moved: Vec<_> = pods_of_users(scenario, random)
                 .into_iter()
                 .zip(before)
@@ -40,9 +41,10 @@ fn callers_agree_and_users_move_only_to_a_new_pod() {
 fn a_user_stays_at_one_other_pod_while_the_own_is_ejected() {
     check(
         |scenario, random| {
-            (scenario.clusters[0].pods, scenario.clusters[0].broken) = (3, 1);
+            scenario.places[0].pods = 3;
             (scenario.kind, scenario.users, scenario.retries) = (FailureKind::Status(500), 6, 2);
-            (scenario.fault.start, scenario.requests) = (0, 500);
+            (scenario.fault_ms.start, scenario.duration_ms) = (0, 50_000);
+            scenario.break_pods(0, 1);
             let requests = scenario.run(random).requests;
             let first_of = |user| requests.iter().find(|request| request.user == user).unwrap();
             let moved = share(&requests, |request| {

@@ -1,9 +1,10 @@
 //! Failures that moving traffic cannot mend move no traffic.
 
-use super::scenario::{BadRequests, FailureKind, one_of};
-use super::world::share;
+use super::history::share;
+use super::pods::Pods;
+use super::scenario::{BadRequests, Effect, FailureKind, Router, one_of};
 use super::{check, ensure};
-use rand::Rng;
+use crate::FailoverScope::{AnyCluster, FirstClusters, FirstPriority};
 use std::collections::BTreeMap;
 
 #[test]
@@ -12,17 +13,21 @@ fn bad_requests_leave_the_whole_capacity_in_use() {
         |scenario, random| {
             let (len, period) = one_of(random, &[(1, 2), (1, 3), (3, 10), (5, 100), (30, 100)]);
             let bad_share = BadRequests::Share(one_of(random, &[0.01, 0.05, 0.3, 0.5, 0.9, 1.0]));
-            scenario.bad_requests =
+            scenario.callers[0].bad_requests =
                 Some(one_of(random, &[bad_share, bad_share, BadRequests::Bursts { len, period }]));
-            scenario.interval_ms = one_of(random, &[10, 100, 100, 60_000]);
+            scenario.set_requests(
+                one_of(random, &[10, 100, 100, 60_000]),
+                1_200,
+                one_of(random, &[0, 150])..u64::MAX,
+            );
             let history = scenario.run(random);
-            let away = share(&history.requests[400..], |request| request.cluster != 0);
+            let away = share(&history.requests[400..], |request| request.place != 0);
             let mut load = BTreeMap::new();
             history.requests[400..]
                 .iter()
                 .for_each(|request| *load.entry(request.pods[0]).or_insert(0.0) += 1.0 / 800.0);
             let busiest = load.into_values().fold(0.0, f64::max);
-            let is_even = busiest < 0.15 + 1.5 / scenario.clusters[0].pods as f64;
+            let is_even = busiest < 0.15 + 1.5 / scenario.places[0].pods as f64;
             let ejections = history.locality_ejections;
             ensure(
                 ejections == 0 && away < 0.1 && is_even,
@@ -37,11 +42,11 @@ fn bad_requests_leave_the_whole_capacity_in_use() {
 fn a_pod_that_a_new_bad_path_has_ejected_returns() {
     check(
         |scenario, random| {
-            (scenario.clusters[0].pods, scenario.kind) = (3, FailureKind::Status(500));
-            (scenario.fault.start, scenario.requests) = (0, 500);
-            scenario.bad_requests = Some(BadRequests::Bursts { len: 1, period: 3 });
+            (scenario.places[0].pods, scenario.kind) = (3, FailureKind::Status(500));
+            (scenario.fault_ms.start, scenario.duration_ms) = (0, 50_000);
+            scenario.callers[0].bad_requests = Some(BadRequests::Bursts { len: 1, period: 3 });
             let requests = scenario.run(random).requests;
-            let least = scenario.pod_specs()[..3]
+            let least = Pods::new(scenario).all[..3]
                 .iter()
                 .map(|pod| share(&requests[200..], |request| request.pods[0] == pod.id))
                 .fold(1.0, f64::min);
@@ -57,7 +62,7 @@ fn a_bad_user_moves_no_other_user() {
         |scenario, random| {
             let bad_share = one_of(random, &[0.05, 0.3, 0.9]);
             scenario.users = 50;
-            scenario.bad_requests =
+            scenario.callers[0].bad_requests =
                 Some(one_of(random, &[BadRequests::User(bad_share), BadRequests::Anonymous(bad_share)]));
             let (history, mut pods) = (scenario.run(random), BTreeMap::new());
             let good = history.requests.iter().filter(|request| !request.is_bad);
@@ -75,11 +80,12 @@ fn long_polls_eject_nobody() {
     check(
         |scenario, random| {
             (scenario.kind, scenario.timeout_ms) = (FailureKind::Abandoned, one_of(random, &[1_000, 30_000]));
-            scenario.bad_requests = Some(BadRequests::Share(one_of(random, &[0.05, 0.5, 0.9, 1.0])));
+            scenario.callers[0].bad_requests =
+                Some(BadRequests::Share(one_of(random, &[0.05, 0.5, 0.9, 1.0])));
             let history = scenario.run(random);
             let (ejections, away) = (
                 (history.pod_ejections, history.locality_ejections),
-                share(&history.requests, |request| request.cluster != 0),
+                share(&history.requests, |request| request.place != 0),
             );
             ensure(ejections == (0, 0) && away < 0.1, format!("{ejections:?} ejections, {away:.3} away"))
         },
@@ -92,8 +98,9 @@ fn a_small_standby_gets_what_it_can_serve() {
     check(
         |scenario, random| {
             let capacity = one_of(random, &[2.0, 5.0, 8.0]);
-            scenario.clusters.truncate(2);
-            (scenario.clusters[0].broken, scenario.clusters[1].capacity) = (usize::MAX, Some(capacity));
+            scenario.places.truncate(2);
+            scenario.places[1].rate_limit = Some(capacity);
+            scenario.break_place(0);
             let history = scenario.run(random);
             let served = 10.0 * share(history.after_first_failure(10_000), |request| !request.has_failed);
             let ejections = history.locality_ejections;
@@ -110,10 +117,13 @@ fn a_small_standby_gets_what_it_can_serve() {
 fn an_excluded_cluster_gets_no_request() {
     check(
         |scenario, random| {
-            (scenario.clusters[0].broken, scenario.retries, scenario.requests) = (usize::MAX, 2, 300);
-            scenario.fails_over = random.random();
-            scenario.clusters[1..].iter_mut().for_each(|cluster| cluster.is_excluded = scenario.fails_over);
-            let away = share(&scenario.run(random).requests, |request| request.cluster != 0);
+            (scenario.retries, scenario.duration_ms) = (2, 30_000);
+            let effect = one_of(random, &[Effect::Fails(scenario.kind, 1.0), Effect::Slow(400)]);
+            scenario.add_fault(0, usize::MAX, effect);
+            let scope = one_of(random, &[AnyCluster, FirstClusters, FirstPriority]);
+            scenario.router = Router::Balancer(scope);
+            scenario.places[1..].iter_mut().for_each(|place| place.is_excluded = scope == AnyCluster);
+            let away = share(&scenario.run(random).requests, |request| request.place != 0);
             ensure(away == 0.0, format!("{away:.3} away"))
         },
         &[],
