@@ -6,7 +6,7 @@ mod fan_out;
 
 use fan_out::{Effects, FanOut};
 use sealane_core::name::ServiceKey;
-use sealane_proto_policy::health_advice::{HealthAdvice, HealthReport};
+use sealane_proto_policy::health_advice::{HealthAdvice, HealthReport, ServicePort};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,13 +46,15 @@ impl AdviceRegistry {
         let mut state = self.state();
         let Effects { wake, deferred } = change(&mut state.fan_out, now_ms());
         wake.iter().filter_map(|proxy| state.wakers.get(proxy)).for_each(|waker| waker.notify_one());
-        for (port, delay_ms) in deferred {
-            let registry = self.clone();
-            tokio::spawn(async move {
-                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-                registry.update(|fan_out, now| fan_out.publish_deferred(&port, now));
-            });
-        }
+        deferred.into_iter().for_each(|(port, delay_ms)| self.publish_later(port, delay_ms));
+    }
+
+    fn publish_later(&self, port: ServicePort, delay_ms: u64) {
+        let registry = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            registry.update(|fan_out, now| fan_out.publish_deferred(&port, now));
+        });
     }
 }
 
