@@ -116,7 +116,9 @@ impl Balancer {
         states.retain(|(cluster, _), _| clusters.contains(cluster));
         let is_warm =
             |state: &LocalityState| state.last_success_ms.is_some_and(|at| now < at + WARM_PERIOD_MS);
-        let has_traffic = states.values().any(|state| is_warm(&lock(state)));
+        // Views of the port may have had traffic before the first call of this function, when no locality counts as in service.
+        let has_traffic =
+            states.values().map(|state| lock(state)).any(|state| state.is_in_service && is_warm(&state));
         for (id, state) in states.iter() {
             let state = &mut *lock(state);
             let was_in_service = std::mem::replace(&mut state.is_in_service, in_service.contains(id));

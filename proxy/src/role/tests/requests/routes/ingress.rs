@@ -125,11 +125,13 @@ async fn a_backend_follows_the_drain_of_its_cluster() {
         super::policies::two_clusters(named_app("east").await, named_app("west").await).await;
     mesh.set_gateway(gateway_with(http_route(TO_CART), Vec::new()));
     mesh.enter_as(CLIENT, None).await;
-    for (drain, cluster) in [(Some(super::drains::drain_of("east", 0, None)), "west"), (None, "east")] {
-        mesh.set_drain(&candidates, &[], drain);
-        let counts = mesh.connect().await.count(&get("shop.test", "/"), 20).await;
-        assert_eq!(counts, [(cluster.to_owned(), 20)].into());
-    }
+    mesh.set_drain(&candidates, &[], Some(super::drains::drain_of("east", 0, None)));
+    let (mut client, request) = (mesh.connect().await, get("shop.test", "/"));
+    assert_eq!(client.count(&request, 20).await, [("west".to_owned(), 20)].into());
+    mesh.set_drain(&candidates, &[], None);
+    assert!(client.count(&request, 20).await.contains_key("west"), "east has no slow start");
+    within("a request in east", async { while !client.count(&request, 20).await.contains_key("east") {} })
+        .await;
 }
 
 #[tokio::test]
