@@ -5,7 +5,7 @@
 
 use crate::balancer::Balancer;
 use crate::health::{PortHealth, lock};
-use crate::port_stats::Tally;
+use crate::port_stats::{Sample, Tally};
 use std::collections::BTreeMap;
 
 /// Advice expires after this time, unless the agent repeats it.
@@ -86,10 +86,13 @@ impl AdviceState {
         self.current = advice;
     }
 
-    pub(crate) fn record(&mut self, is_failure: bool, is_reported: bool) {
-        self.successes = self.successes.saturating_add((!is_failure).into());
-        self.unreported.failures += u64::from(is_failure);
-        self.unreported.successes += u64::from(!is_failure && is_reported);
+    /// Rejections are not reported, because they may concern only this caller.
+    pub(crate) fn record(&mut self, sample: &Sample, reports_successes: bool) {
+        self.successes = self.successes.saturating_add((!sample.is_failure).into());
+        if !sample.is_rejected {
+            self.unreported.failures += u64::from(sample.is_failure);
+            self.unreported.successes += u64::from(!sample.is_failure && reports_successes);
+        }
     }
 
     pub(crate) fn weigh(
@@ -118,7 +121,7 @@ impl PortHealth {
         for (&(cluster, _), locality) in lock(&self.localities).iter() {
             let mut locality = lock(locality);
             let results = std::mem::take(&mut locality.advice.unreported);
-            let is_ejected = locality.ejection.as_ref().is_some_and(|ejection| ejection.is_confirmed(now));
+            let is_ejected = locality.has_shared_ejection(now);
             let report = clusters.entry(cluster).or_insert(ClusterReport {
                 cluster,
                 is_ejected,
@@ -161,5 +164,44 @@ impl Balancer {
             std::mem::take(&mut locality.advice.has_new_ejection) && locality.ejection.is_some()
         });
         ejected.map(|pod| pod.position).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outcome::Outcome;
+    use crate::{Balancer, PickRequest, PodSpec};
+    use rand::SeedableRng;
+    use rand::rngs::SmallRng;
+    use std::sync::Arc;
+
+    fn two_clusters() -> Balancer {
+        let spec =
+            |id| PodSpec { id, cluster: id, zone_group: 0, priority: id, weight: 1, is_last_resort: false };
+        Balancer::new(&Arc::default(), &[spec(0), spec(1)], 0, 0)
+    }
+
+    fn retried_at(balancer: &Balancer, now: u64) -> crate::Attempt {
+        let retry = PickRequest { tried: &[0], ..PickRequest::default() };
+        balancer.pick(retry, now, &mut SmallRng::seed_from_u64(1)).unwrap()
+    }
+
+    #[test]
+    fn advice_about_an_unused_standby_expires() {
+        let balancer = two_clusters();
+        balancer
+            .health
+            .advise(&[ClusterAdvice { cluster: 1, verdict: Verdict::Worse, is_confirmed: true }], 0);
+        assert_eq!([1, 60_000].map(|now| retried_at(&balancer, now).position), [0, 1]);
+    }
+
+    #[test]
+    fn denials_of_a_standby_are_not_reported() {
+        let balancer = two_clusters();
+        let mut attempt = retried_at(&balancer, 0);
+        attempt.record_response(403, None, 0);
+        attempt.end(Outcome::RefusedByMesh, None, 0);
+        assert_eq!(balancer.health.take_report(1), []);
     }
 }

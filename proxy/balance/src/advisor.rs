@@ -74,9 +74,9 @@ impl HealthAdvisor {
         });
     }
 
-    /// Whether no report was left at the last use. The advisor can then be dropped.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    /// Whether all reports have expired. The advisor can then be dropped.
+    pub fn is_empty(&mut self, now: u64) -> bool {
+        self.expire(now);
         self.0.is_empty()
     }
 

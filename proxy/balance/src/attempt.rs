@@ -71,6 +71,7 @@ pub struct Attempt {
     pub(crate) began_ms: u64,
     /// Whether the attempt has cost its client a failure.
     pub(crate) has_failed: bool,
+    pub(crate) has_outcome: bool,
 }
 
 impl Attempt {
@@ -129,6 +130,7 @@ impl Attempt {
         let mut ejections = EjectionChanges::default();
         let (stats, pod) = (&mut *lock(&self.health.stats), &mut *lock(&self.pod));
         stats.sequence += 1;
+        self.has_outcome = true;
         let is_failure = !matches!(outcome, Outcome::Success | Outcome::RefusedByMesh);
         let sample = Sample {
             is_failure,
@@ -190,7 +192,7 @@ impl Attempt {
             if self.observation.is_closed_unanswered {
                 standby.pacer.record_refusal(sample.now);
             }
-            standby.record_overload(outcome, run.len, &stats.usual_outcomes, sample.now);
+            standby.record_overload(outcome, run.len, &stats.usual_outcomes, (self.began_ms, sample.now));
             sample.is_failure = standby.is_failure(outcome, &sample, stats);
         } else {
             stats.usual_outcomes.record(outcome);
@@ -229,6 +231,9 @@ impl Drop for Attempt {
         }
         if self.is_probe() && !self.has_failed {
             stats.refund_probe();
+        }
+        if let Some(trial) = self.trial.as_ref().filter(|_| !self.has_outcome && stats.total.successes == 0) {
+            lock(&trial.locality).record_no_outcome();
         }
         if self.is_diverted() {
             lock(&self.locality).end_trial_request(self.began_ms);

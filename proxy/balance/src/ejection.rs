@@ -36,7 +36,7 @@ pub(crate) struct Ejection {
     score: f64,
     slow_start_ms: u64,
     /// Whether rejections count as failures.
-    counts_rejections: bool,
+    pub(crate) counts_rejections: bool,
     /// When the slow start begins without a probe, because advice has expired or tells of a recovery.
     pub(crate) expires_ms: Option<u64>,
 }
@@ -64,6 +64,11 @@ impl Ejection {
     /// Whether the caller's own failures stand behind the ejection, and nothing points to a recovery.
     pub(crate) fn is_confirmed(&self, now: u64) -> bool {
         self.expires_ms.is_none() && self.share(now) == 0.0
+    }
+
+    /// Whether the slow start after expired advice is over, without a result of the caller's own.
+    pub(crate) fn has_expired(&self, now: u64) -> bool {
+        self.expires_ms.is_some() && self.share(now) >= 1.0
     }
 
     /// Begins the slow start, because other callers succeed. A recent failure of this caller outweighs that.

@@ -38,7 +38,9 @@ impl EjectionWatch {
             return None;
         }
         let share = match &self.locality {
-            Some(locality) => lock(&*locality.upgrade()?).ejection.as_ref()?.share(now),
+            Some(locality) => {
+                lock(&*locality.upgrade()?).ejection.as_ref().filter(|one| !one.has_expired(now))?.share(now)
+            }
             None => lock(&*self.pod.as_ref()?.upgrade()?).ejection.as_ref()?.share(now),
         };
         Some(if now.saturating_sub(last_attempt_ms) >= IDLE_TIMEOUT_MS {

@@ -68,6 +68,22 @@ impl LocalityState {
         ejection.map_or(Admission::Admitted, |ejection| ejection.admission(stats, roll, now))
     }
 
+    /// A standby may get no request that would end its ejection.
+    pub(crate) fn drop_expired_ejection(&mut self, now: u64) {
+        self.ejection.take_if(|ejection| ejection.has_expired(now));
+    }
+
+    /// Whether other callers should hear of an ejection. Rejections may concern only this caller.
+    pub(crate) fn has_shared_ejection(&self, now: u64) -> bool {
+        !self.standby.rejects() && self.ejection.as_ref().is_some_and(|ejection| ejection.is_confirmed(now))
+    }
+
+    /// Lets a trial end although nothing succeeds, as with a TCP protocol without answers.
+    pub(crate) fn record_no_outcome(&mut self) {
+        self.failure_rate -= self.failure_rate / f64::from(WINDOW);
+        self.trial.take_if(|_| self.failure_rate < TRIAL_END_RATE);
+    }
+
     /// Whether the reason for the ejection still holds: the pods in use fail clearly less than this locality did.
     fn is_worse_than_others(&self, stats: &PortStats) -> bool {
         self.run.len >= OUTAGE_FAILURES || stats.baseline < EJECTION_END_RATIO * self.ejected_failure_rate
@@ -110,6 +126,7 @@ impl LocalityState {
 
     /// Follows the agent's advice as far as the caller's own results allow. Returns whether it ejects the locality.
     pub(crate) fn follow_advice(&mut self, stats: &mut PortStats, now: u64) -> bool {
+        self.drop_expired_ejection(now);
         let last_result_ms = self.last_success_ms.max(self.last_failure_ms);
         let Some(advice) = self.advice.weigh(last_result_ms, self.run.len > 0, now) else { return false };
         match (advice.verdict, &mut self.ejection) {
@@ -179,6 +196,7 @@ impl LocalityState {
     /// Records the outcome of a request at this locality. A standby that fails a trial request is on trial itself when it gets traffic.
     /// Returns whether advice ejects the locality.
     pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats, is_diverted: bool) -> bool {
+        self.drop_expired_ejection(sample.now);
         self.add_harm(-HARM_BUDGET_RATE);
         self.long_failure_rate.record(sample.is_failure);
         if sample.is_failure {
@@ -192,7 +210,7 @@ impl LocalityState {
             self.consecutive_successes =
                 (self.consecutive_successes + 1).min(MAX_TRIAL_CONCURRENCY - MIN_TRIAL_CONCURRENCY);
         }
-        self.advice.record(sample.is_failure, sample.now < stats.reports_until_ms || self.ejection.is_some());
+        self.advice.record(sample, sample.now < stats.reports_until_ms || self.ejection.is_some());
         sample.average(&mut self.failure_rate, if is_diverted { 2.0 } else { WINDOW.into() });
         if self.ejection.is_some() {
             let is_worse = self.is_worse_than_others(stats);

@@ -2,19 +2,22 @@
 //!
 //! Each refusal lowers the rate, and each request raises it a little. So the share of refusals is the same for any number of callers.
 
-/// A refusal lengthens the interval by at least this exponent. A timeout counts for more, because it means a long queue.
-const REFUSAL_BACKOFF: f64 = 0.06;
-const TIMEOUT_BACKOFF: f64 = 0.2;
-/// A quiet caller learns seldom, so its exponent is its interval over this period, up to the maximum.
+/// A refusal lengthens the interval by at least this exponent.
+const MIN_BACKOFF: f64 = 0.06;
+/// A quiet caller learns seldom, so its exponent is its interval over this period, up to the maximum. A timeout has the maximum.
 const BACKOFF_PERIOD_MS: f64 = 6_000.0;
 const MAX_BACKOFF: f64 = 0.7;
 /// The share of refusals at which the rate is stable.
 const TARGET_REFUSAL_RATE: f64 = 0.009;
 const MAX_INTERVAL_MS: f64 = 30_000.0;
+/// The number of requests over which the interval is measured, and the longest pause that counts.
+const INTERVAL_WINDOW: f64 = 3.0;
+const MAX_PAUSE_MS: u64 = 7_500;
 /// Requests may be this far ahead of the rate.
 const BURST_MS: f64 = 250.0;
-/// The pacing ends after this long without a refusal.
-const PACING_TTL_MS: u64 = 120_000;
+/// After this long without a refusal, the rate grows with time too, with the second time constant.
+const HOLD_MS: u64 = 45_000;
+const GROWTH_PERIOD_MS: f64 = 20_000.0;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
@@ -29,12 +32,16 @@ struct Pacing {
     interval_ms: f64,
     /// When the next request is due.
     next_ms: f64,
-    expires_ms: u64,
+    refused_ms: u64,
 }
 
 impl Pacing {
-    fn backoff(&self, min: f64) -> f64 {
-        (self.interval_ms / BACKOFF_PERIOD_MS).clamp(min, MAX_BACKOFF)
+    fn backoff(&self) -> f64 {
+        (self.interval_ms / BACKOFF_PERIOD_MS).clamp(MIN_BACKOFF, MAX_BACKOFF)
+    }
+
+    fn interval_ms(&self, now: u64) -> f64 {
+        self.interval_ms * (-(now.saturating_sub(self.refused_ms + HOLD_MS) as f64) / GROWTH_PERIOD_MS).exp()
     }
 }
 
@@ -45,29 +52,35 @@ impl Pacer {
 
     pub(crate) fn record_request(&mut self, now: u64) {
         if let Some(last_ms) = self.last_request_ms.replace(now) {
-            let difference =
-                (now.saturating_sub(last_ms) as f64).min(MAX_INTERVAL_MS / 4.0) - self.interval_ms;
-            self.interval_ms += difference / if self.interval_ms == 0.0 { 1.0 } else { 3.0 };
+            let difference = now.saturating_sub(last_ms).min(MAX_PAUSE_MS) as f64 - self.interval_ms;
+            self.interval_ms += difference / if self.interval_ms == 0.0 { 1.0 } else { INTERVAL_WINDOW };
         }
-        self.pacing.take_if(|pacing| now >= pacing.expires_ms);
+        // The pacing ends when it allows a hundred times the rate of the last refusal.
+        self.pacing.take_if(|pacing| 100.0 * pacing.interval_ms(now) < pacing.interval_ms);
         if let Some(pacing) = &mut self.pacing {
-            pacing.interval_ms *= 1.0 - TARGET_REFUSAL_RATE * pacing.backoff(REFUSAL_BACKOFF);
-            pacing.next_ms = pacing.next_ms.max(now as f64) + pacing.interval_ms;
+            pacing.interval_ms *= 1.0 - TARGET_REFUSAL_RATE * pacing.backoff();
+            pacing.next_ms = pacing.next_ms.max(now as f64) + pacing.interval_ms(now);
         }
     }
 
     pub(crate) fn record_refusal(&mut self, now: u64) {
-        self.back_off(REFUSAL_BACKOFF, now);
+        self.back_off(0.0, now);
     }
 
-    pub(crate) fn record_timeout(&mut self, now: u64) {
-        self.back_off(TIMEOUT_BACKOFF, now);
+    /// Requests that waited in one queue time out together, and count once.
+    pub(crate) fn record_timeout(&mut self, began_ms: u64, now: u64) {
+        if self.pacing.is_none_or(|pacing| began_ms >= pacing.refused_ms) {
+            self.back_off(MAX_BACKOFF, now);
+        }
     }
 
     fn back_off(&mut self, min_backoff: f64, now: u64) {
-        let first = Pacing { interval_ms: self.interval_ms.max(0.1), next_ms: 0.0, expires_ms: 0 };
-        let pacing = self.pacing.get_or_insert(first);
-        pacing.interval_ms = (pacing.interval_ms * pacing.backoff(min_backoff).exp()).min(MAX_INTERVAL_MS);
-        pacing.expires_ms = now + PACING_TTL_MS;
+        let pacing = self.pacing.get_or_insert(Pacing { interval_ms: 0.1, next_ms: 0.0, refused_ms: now });
+        // The rate that has led to the refusal may be below the allowed one.
+        pacing.interval_ms =
+            pacing.interval_ms(now).max(if pacing.next_ms < now as f64 { self.interval_ms } else { 0.0 });
+        pacing.interval_ms =
+            (pacing.interval_ms * pacing.backoff().max(min_backoff).exp()).min(MAX_INTERVAL_MS);
+        pacing.refused_ms = now;
     }
 }

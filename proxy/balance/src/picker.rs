@@ -39,7 +39,8 @@ pub enum FailoverScope {
 pub struct PickRequest<'a> {
     /// The hash of the affinity key.
     pub key: Option<u64>,
-    /// The id of the pod that a session cookie names. It is used whatever its priority.
+    /// The id of the pod that a session cookie names. It is used whatever its priority. Without a key it is only a preference, which
+    /// yields to limits and slow start.
     pub session_pod: Option<u64>,
     /// The ids of the pods that the request has tried.
     pub tried: &'a [u64],
@@ -100,10 +101,11 @@ impl<'a> Picker<'a> {
     fn pick(&self, random: &mut impl Rng) -> Option<Attempt> {
         let usual = self.usual_priority();
         let is_allowed = |locality: &Locality| self.is_allowed(locality, usual);
-        let session_pod = self.session_pod(&is_allowed);
+        // A standby's limits end no session.
+        let session_pod = self.session_pod(&|locality| self.is_in_scope(locality, usual));
         let mut first = session_pod.or_else(|| self.by_priority(&is_allowed, random))?;
         let mut excess_of = None;
-        if session_pod.is_none()
+        if session_pod.and(self.request.key).is_none()
             && let Some(other) = self.excess_pod(&first.locality, usual, random)
         {
             (excess_of, first) = (Some(Arc::clone(&first.locality.state)), other);
@@ -142,6 +144,7 @@ impl<'a> Picker<'a> {
             began: self.stats.sequence,
             began_ms: self.now,
             has_failed: false,
+            has_outcome: false,
         })
     }
 
@@ -153,19 +156,24 @@ impl<'a> Picker<'a> {
     }
 
     /// Whether the request may go to this locality, other than as a last resort.
+    fn is_in_scope(&self, locality: &Locality, usual: &[Locality]) -> bool {
+        !locality.is_last_resort
+            && match self.request.scope {
+                FailoverScope::AnyCluster => true,
+                FailoverScope::FirstClusters => usual.iter().any(|usual| usual.id.0 == locality.id.0),
+                FailoverScope::FirstPriority => locality.is_in(usual),
+            }
+    }
+
     fn is_allowed(&self, locality: &Locality, usual: &[Locality]) -> bool {
-        if locality.is_last_resort || locality.is_in(usual) {
-            return !locality.is_last_resort;
-        }
-        let is_in_scope = match self.request.scope {
-            FailoverScope::AnyCluster => true,
-            FailoverScope::FirstClusters => usual.iter().any(|usual| usual.id.0 == locality.id.0),
-            FailoverScope::FirstPriority => false,
-        };
-        let state = lock(&locality.state);
+        self.is_in_scope(locality, usual) && (locality.is_in(usual) || self.standby_admits(locality, usual))
+    }
+
+    fn standby_admits(&self, locality: &Locality, usual: &[Locality]) -> bool {
+        let mut state = lock(&locality.state);
+        state.drop_expired_ejection(self.now);
         let is_retry = !self.request.tried.is_empty();
-        is_in_scope
-            && state.standby.pacer.admits(self.now)
+        state.standby.pacer.admits(self.now)
             && self.roll_for(locality) < state.load.admitted_share(self.now)
             && !(is_retry && usual.iter().any(|usual| state.fails_more_than(&lock(&usual.state))))
     }
@@ -228,13 +236,14 @@ impl<'a> Picker<'a> {
 
     /// The pod of the request's session, unless it is avoided. A slow start limits only new sessions.
     fn session_pod(&self, is_allowed: &dyn Fn(&Locality) -> bool) -> Option<&'a Pod> {
-        let id = self.request.session_pod?;
+        let (id, roll) =
+            (self.request.session_pod?, if self.request.key.is_some() { 0.0 } else { self.roll });
         self.balancer.pods().find(|pod| {
             pod.id == id
                 && is_allowed(&pod.locality)
                 && self.is_open(pod, self.request.tried)
-                && self.admits(&pod.locality, 0.0)
-                && lock(&pod.state).admission(self.stats, self.request.key, 0.0, self.now)
+                && self.admits(&pod.locality, roll)
+                && lock(&pod.state).admission(self.stats, self.request.key, roll, self.now)
                     != Admission::Avoided
         })
     }

@@ -110,7 +110,9 @@ impl PodState {
     pub(crate) fn reduced_share(&self, stats: &PortStats, now: u64) -> Option<f64> {
         let is_avoided =
             self.run.len > 0 && self.is_outdone(stats) && stats.is_quiet() && !stats.has_keyed_traffic();
-        self.ejection.as_ref().map(|ejection| ejection.share(now)).or(is_avoided.then_some(0.0))
+        // Rejections must not spill calls to a lower priority, whose policy may be laxer.
+        let ejection = self.ejection.as_ref().filter(|ejection| !ejection.counts_rejections);
+        ejection.map(|ejection| ejection.share(now)).or(is_avoided.then_some(0.0))
     }
 
     /// Whether panic mode prefers this pod, because it may only have had bad requests.

@@ -23,6 +23,8 @@ const MAX_USUAL_STEP: f64 = 0.05;
 const MIN_SLOW_RATE: f64 = 0.02;
 /// The number of responses over which that share is averaged.
 const SLOW_RATE_WINDOW: f64 = 300.0;
+/// With fewer responses, that share is overestimated.
+const FEW_RESPONSES: f64 = 100.0;
 /// A standby's response is as rare as the lowest share, if it takes this many times the recent peak of the usual pods.
 const PEAK_FACTOR: f64 = 1.3;
 const PEAK_DECAY: f64 = 0.99;
@@ -153,7 +155,7 @@ impl Slowness {
             is_likely
         } else if is_standby || limit.is_cold {
             // These may get many times what they can serve, so their queue grows fast.
-            is_clear || is_likely && has_lasted
+            is_clear || is_likely && (has_lasted || port.responses < FEW_RESPONSES)
         } else {
             is_clear && has_lasted
         };

@@ -54,14 +54,14 @@ impl StandbyState {
         outcome: Outcome,
         earlier_failures: u32,
         usual: &UsualOutcomes,
-        now: u64,
+        (began_ms, now): (u64, u64),
     ) {
         match outcome {
             Outcome::Overload if usual.overload == 0 => self.pacer.record_refusal(now),
             Outcome::Timeout | Outcome::Cancelled
                 if usual.timeout == 0 || earlier_failures >= OVERLOAD_FAILURES =>
             {
-                self.pacer.record_timeout(now);
+                self.pacer.record_timeout(began_ms, now);
             }
             _ => {}
         }

@@ -202,7 +202,7 @@ impl FanOut {
             return;
         }
         self.next_sweep_ms = now + SWEEP_INTERVAL_MS;
-        self.ports.retain(|_, port| !port.advisor.advice(now).is_empty() || !port.advisor.is_empty());
+        self.ports.retain(|_, port| !port.advisor.is_empty(now));
     }
 }
 
