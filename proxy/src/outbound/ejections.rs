@@ -46,7 +46,7 @@ fn begin<'a>(
 pub(crate) fn record_advised(metrics: &ProxyMetrics, service: &ServiceKey, port: &OutboundPort) {
     for pod in port.balancer().pods.take_advice_ejections() {
         let choice = begin(metrics, service, port, pod, port.balancer().pods.watch_locality(pod));
-        tracing::warn!(%service, cluster = %choice.cluster, "ejected a cluster's endpoints on the agent's advice, because the calls of other proxies fail there");
+        tracing::warn!(%service, cluster = %choice.cluster, "ejected a cluster's endpoints on the agent's advice, because its callers report that another cluster does better");
     }
 }
 

@@ -119,6 +119,12 @@ impl RetrySchedule {
         }
     }
 
+    /// Whether the request must go to no further pod, not even by a default retry.
+    #[must_use]
+    pub fn may_kill_pods(&self) -> bool {
+        self.broken_pods.len() >= MAX_BROKEN_PODS
+    }
+
     /// Whether the request has had a retry. Its end then belongs into [`RetryBudget::record_result`].
     #[must_use]
     pub fn has_retried(&self) -> bool {
@@ -141,7 +147,7 @@ impl RetrySchedule {
         if self.retries >= rules.max_retries(cause) {
             return Err(RetryDenial::NoAttemptsLeft);
         }
-        if self.broken_pods.len() >= MAX_BROKEN_PODS {
+        if self.may_kill_pods() {
             return Err(RetryDenial::BrokenPods);
         }
         let backoff = match limits.pushback {

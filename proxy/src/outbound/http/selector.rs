@@ -376,6 +376,10 @@ impl EndpointSelector for ServiceSelector<'_> {
 
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError> {
         (self.target, self.reached) = (None, OnceLock::new());
+        if self.policy.as_ref().is_some_and(|policy| policy.schedule.may_kill_pods()) {
+            let details = "the connection has broken at two pods, so the request is not sent to a third";
+            return Err(ProxyError::new(ProxyErrorKind::ConnectionTerminated, details));
+        }
         if std::mem::take(&mut self.is_retry_due) {
             self.restart();
         }
