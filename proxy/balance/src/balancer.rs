@@ -109,22 +109,21 @@ impl Balancer {
         let (pods, clusters): (BTreeSet<_>, BTreeSet<_>) =
             self.pods().map(|pod| (pod.id, pod.locality.id.0)).unzip();
         lock(&self.health.pods).retain(|id, _| pods.contains(id));
+        lock(&self.health.localities).retain(|(cluster, _), _| clusters.contains(cluster));
+        // A change of the priorities gives pods another locality, which is then not cold.
+        let served = self.pods().filter(|pod| lock(&pod.state).is_in_service);
+        let served: BTreeSet<_> = served.map(|pod| pod.locality.id).collect();
+        let in_service = self.pods().filter(|pod| !pod.locality.is_last_resort);
+        self.pods().for_each(|pod| lock(&pod.state).is_in_service = false);
+        in_service.for_each(|pod| lock(&pod.state).is_in_service = true);
+        let is_warm = |locality: &Locality| {
+            lock(&locality.state).last_success_ms.is_some_and(|at| now < at + WARM_PERIOD_MS)
+        };
         let localities = self.priorities.iter().flat_map(|priority| &priority.localities);
-        let in_service: BTreeSet<_> =
-            localities.filter(|one| !one.is_last_resort).map(|one| one.id).collect();
-        let mut states = lock(&self.health.localities);
-        states.retain(|(cluster, _), _| clusters.contains(cluster));
-        let is_warm =
-            |state: &LocalityState| state.last_success_ms.is_some_and(|at| now < at + WARM_PERIOD_MS);
-        // Views of the port may have had traffic before the first call of this function, when no locality counts as in service.
-        let has_traffic =
-            states.values().map(|state| lock(state)).any(|state| state.is_in_service && is_warm(&state));
-        for (id, state) in states.iter() {
-            let state = &mut *lock(state);
-            let was_in_service = std::mem::replace(&mut state.is_in_service, in_service.contains(id));
-            if state.is_in_service && !was_in_service && has_traffic && !is_warm(state) {
-                state.load.begin_slow_start(now);
-            }
+        if localities.clone().any(|locality| served.contains(&locality.id) && is_warm(locality)) {
+            let cold =
+                localities.filter(|one| !one.is_last_resort && !served.contains(&one.id) && !is_warm(one));
+            cold.for_each(|locality| lock(&locality.state).load.begin_slow_start(now));
         }
     }
 
@@ -151,5 +150,33 @@ impl Balancer {
     #[must_use]
     pub fn failing_pods(&self) -> usize {
         self.pods().filter(|pod| lock(&pod.state).run.len > 0).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The slow start's share of the second cluster, after its pod has changed from `before` to the first priority.
+    fn share_after(before: Option<(u8, bool)>) -> f64 {
+        let spec = |id, (zone_group, is_last_resort): (u8, bool)| PodSpec {
+            id,
+            cluster: id,
+            zone_group,
+            priority: zone_group.into(),
+            weight: 1,
+            is_last_resort,
+        };
+        let (health, first) = (Arc::default(), spec(0, (0, false)));
+        let specs: Vec<_> = [first].into_iter().chain(before.map(|before| spec(1, before))).collect();
+        Balancer::new(&health, &specs, 0, 0).sync_health(0);
+        lock(&lock(&health.localities)[&(0, 0)]).last_success_ms = Some(0);
+        Balancer::new(&health, &[first, spec(1, (0, false))], 0, 1).sync_health(1);
+        lock(&lock(&health.localities)[&(1, 0)]).load.slow_start_share(1)
+    }
+
+    #[test]
+    fn cluster_starts_slowly_after_having_no_pods_or_a_drain_but_not_for_a_new_priority() {
+        assert_eq!([None, Some((0, true)), Some((1, false))].map(share_after), [0.1, 0.1, 1.0]);
     }
 }

@@ -16,11 +16,12 @@ const MIN_LIMIT: f64 = 0.05;
 /// A response moves the limit towards its concurrency times the target over its latency. That ratio has these bounds.
 const MIN_RATIO: f64 = 0.1;
 const MAX_RATIO: f64 = 2.0;
-/// A limit ends after this long without a decrease, if it has grown above one.
+/// A limit ends after this long without slowness, if it has grown above one.
 const LIMIT_TTL_MS: u64 = 6_000;
+const STANDBY_LIMIT_TTL_MS: u64 = 60_000;
 /// A request counts against the limit for at most this long, so that long polls and streams cannot use it up.
-const REQUEST_TTL_MS: u64 = 3_000;
-/// The share of the excess that may leave at first. It doubles with each response that is faster elsewhere, and halves with each other one.
+const REQUEST_TTL_MS: u64 = 6_000;
+/// The share of the excess that may leave at first. It doubles with each response that is faster elsewhere, and falls with each slower one.
 const FIRST_EXCESS_SHARE: f64 = 0.1;
 /// The bounds of the exponent, which is called the score.
 const MIN_SCORE: f64 = -10.0;
@@ -37,12 +38,13 @@ struct Limit {
     concurrency: f64,
     /// When each request in flight began, oldest first.
     requests: VecDeque<u64>,
-    decreased_ms: u64,
+    /// When the locality was last slow.
+    last_slow_ms: u64,
 }
 
 impl Limit {
     fn new(concurrency: f64, now: u64) -> Box<Self> {
-        Box::new(Limit { concurrency, requests: VecDeque::new(), decreased_ms: now })
+        Box::new(Limit { concurrency, requests: VecDeque::new(), last_slow_ms: now })
     }
 
     fn in_flight(&self, now: u64) -> f64 {
@@ -59,6 +61,8 @@ pub(crate) struct LoadLimit {
     scored_ms: u64,
     /// The latency of the requests that went elsewhere.
     elsewhere_ms: f64,
+    /// When the last of them began, if none has ended since. Until a place proves faster, they go one at a time.
+    pub(crate) excess_began_ms: Option<u64>,
     slow_start_ms: Option<u64>,
 }
 
@@ -84,7 +88,9 @@ impl LoadLimit {
 
     /// The probability with which the locality keeps a request of its own callers. They leave only for a faster place.
     pub(crate) fn kept_share(&self, now: u64) -> f64 {
-        let may_leave = (FIRST_EXCESS_SHARE * self.score(now).exp2()).min(1.0);
+        let waits =
+            self.score <= 0.0 && self.excess_began_ms.is_some_and(|began| now < began + REQUEST_TTL_MS);
+        let may_leave = if waits { 0.0 } else { (FIRST_EXCESS_SHARE * self.score(now).exp2()).min(1.0) };
         (1.0 - (1.0 - self.admitted_share(now)) * may_leave).min(self.slow_start_share(now))
     }
 
@@ -133,22 +139,26 @@ impl LoadLimit {
         // A standby's own callers come first, so no other place needs to be faster than it.
         let elsewhere_ms = if sample.is_standby { 0.0 } else { FASTER_FACTOR * self.elsewhere_ms };
         let ratio = (target_ms.max(elsewhere_ms) / latency.total_ms).clamp(MIN_RATIO, MAX_RATIO);
-        let limit = self.limit.get_or_insert_with(|| Limit::new(in_flight as f64 * ratio.max(0.5), now));
+        let limit = self.limit.get_or_insert_with(|| Limit::new(in_flight as f64 * ratio.min(0.5), now));
+        if is_slow {
+            limit.last_slow_ms = now;
+        }
         let Some(concurrency) = concurrency else { return };
         let next = (limit.concurrency * f64::from(concurrency) * ratio).sqrt();
         if is_slow && ratio < 1.0 {
-            (limit.concurrency, limit.decreased_ms) = (next.min(limit.concurrency).max(MIN_LIMIT), now);
+            limit.concurrency = next.min(limit.concurrency).max(MIN_LIMIT);
         } else if ratio > 1.0 {
             limit.concurrency = limit.concurrency.max(next);
         }
-        if !is_slow && limit.concurrency > 1.0 && now >= limit.decreased_ms + LIMIT_TTL_MS {
+        let ttl_ms = if sample.is_standby { STANDBY_LIMIT_TTL_MS } else { LIMIT_TTL_MS };
+        if !is_slow && limit.concurrency > 1.0 && now >= limit.last_slow_ms + ttl_ms {
             (self.limit, self.score, self.elsewhere_ms) = (None, self.score.min(0.0), 0.0);
         }
     }
 
     /// Records the latency of a request that this locality gave up; `None` if it has failed.
     pub(crate) fn record_excess(&mut self, latency_ms: Option<f64>, stats: &PortStats, now: u64) {
-        let Slowness { slow_ms, is_slow, .. } = self.slowness;
+        let Slowness { slow_ms, threshold_ms, is_slow, .. } = self.slowness;
         let step = match latency_ms {
             // A slow answer is better than none.
             None if stats.is_quiet() => f64::MIN,
@@ -157,8 +167,10 @@ impl LoadLimit {
             Some(ms) => {
                 self.elsewhere_ms += (ms.min(slow_ms) - self.elsewhere_ms) / ELSEWHERE_WINDOW;
                 // The more long polls the service has, the less a slow response says.
-                f64::from(ms * FASTER_FACTOR < slow_ms)
-                    - f64::from(ms >= slow_ms) * (1.0 - stats.latency.slow_rate()).powi(2)
+                f64::from(ms * FASTER_FACTOR < slow_ms || ms < threshold_ms)
+                    - f64::from(ms >= slow_ms.max(FASTER_FACTOR * threshold_ms))
+                        * 2.0
+                        * (1.0 - stats.latency.slow_rate()).powi(2)
             }
         };
         (self.score, self.scored_ms) = ((self.score(now) + step).clamp(MIN_SCORE, MAX_SCORE), now);

@@ -27,8 +27,8 @@ const LONG_POLL_TTL_MS: u64 = 20_000;
 /// After this many failures in a row, a trial includes users with affinity, and may use an ejected locality.
 const OUTAGE_FAILURES: u32 = 4;
 /// The failures that requests sent elsewhere may cost, beyond those that they save: at first, for each request, and at most.
-const INITIAL_HARM_BUDGET: f64 = 0.5;
-const HARM_BUDGET_RATE: f64 = 0.005;
+const INITIAL_HARM_BUDGET: f64 = 0.1;
+const HARM_BUDGET_RATE: f64 = 0.003;
 const MAX_HARM_BUDGET: f64 = 8.0;
 /// The excess of a slow locality may fail this many times as often as its own requests, before that counts as harm.
 const EXCESS_FAILURE_TOLERANCE: f64 = 1.5;
@@ -45,8 +45,6 @@ pub(crate) struct LocalityState {
     pub(crate) load: LoadLimit,
     pub(crate) standby: StandbyState,
     pub(crate) advice: AdviceState,
-    /// Whether the port has pods here that are more than a last resort.
-    pub(crate) is_in_service: bool,
     pub(crate) last_success_ms: Option<u64>,
     last_failure_ms: Option<u64>,
     /// When each request in flight began that another locality's trial sent here.
@@ -119,6 +117,7 @@ impl LocalityState {
                 - EXCESS_FAILURE_TOLERANCE * self.long_failure_rate.value
                 - HARM_BUDGET_RATE,
         );
+        self.load.excess_began_ms = None;
         if sample.is_failure || latency_ms.is_some() {
             self.load.record_excess(latency_ms.filter(|_| !sample.is_failure), stats, sample.now);
         }

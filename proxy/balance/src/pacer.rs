@@ -8,7 +8,7 @@ const MIN_BACKOFF: f64 = 0.06;
 const BACKOFF_PERIOD_MS: f64 = 6_000.0;
 const MAX_BACKOFF: f64 = 0.7;
 /// The share of refusals at which the rate is stable.
-const TARGET_REFUSAL_RATE: f64 = 0.009;
+const TARGET_REFUSAL_RATE: f64 = 0.006;
 const MAX_INTERVAL_MS: f64 = 30_000.0;
 /// The number of requests over which the interval is measured, and the longest pause that counts.
 const INTERVAL_WINDOW: f64 = 3.0;

@@ -87,6 +87,9 @@ impl Balancer {
             stats.probes += 1;
             stats.charge_probe();
         }
+        if let Some(slow) = &attempt.excess_of {
+            lock(slow).load.excess_began_ms = Some(now);
+        }
         if attempt.is_standby {
             lock(&attempt.locality).standby.pacer.record_request(now);
         }

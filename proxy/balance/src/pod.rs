@@ -26,6 +26,8 @@ pub(crate) struct PodState {
     pub(crate) load: EndpointLoad,
     pub(crate) run: FailureRun,
     pub(crate) rejections: RejectionRun,
+    /// Whether the pod was more than a last resort when the port last changed.
+    pub(crate) is_in_service: bool,
     pub(crate) ejection: Option<Ejection>,
     /// The port's sequence number at the pod's last success.
     pub(crate) last_success: u64,
@@ -77,6 +79,7 @@ impl PodState {
             run,
             rejections: RejectionRun::default(),
             ejection: None,
+            is_in_service: false,
             last_success: 0,
             successes_at_failure: 0,
             failed_ms: 0,

@@ -23,6 +23,8 @@ const MAX_USUAL_STEP: f64 = 0.05;
 const MIN_SLOW_RATE: f64 = 0.02;
 /// The number of responses over which that share is averaged.
 const SLOW_RATE_WINDOW: f64 = 300.0;
+/// The part of the difference by which a slower response raises the latency of a run.
+const SLOW_RISE: f64 = 0.05;
 /// With fewer responses, that share is overestimated.
 const FEW_RESPONSES: f64 = 100.0;
 /// A standby's response is as rare as the lowest share, if it takes this many times the recent peak of the usual pods.
@@ -85,7 +87,12 @@ pub(crate) struct Slowness {
     run: u32,
     run_began_ms: u64,
     peak_run: u32,
-    /// The latency of the last slow response.
+    /// When the request of the last response that was not slow began, and the slow responses since then that began earlier.
+    fast_began_ms: f64,
+    overtaken: u32,
+    /// The threshold at that response.
+    pub(crate) threshold_ms: f64,
+    /// The latency of the fastest recent responses in the run.
     pub(crate) slow_ms: f64,
     pub(crate) is_slow: bool,
 }
@@ -101,13 +108,20 @@ impl Slowness {
                 port.peak_ms = (port.peak_ms * PEAK_DECAY).max(sample.latency.total_ms);
             }
         }
+        let began_ms = sample.now as f64 - sample.latency.total_ms;
         if sample.latency.total_ms > threshold_ms {
-            self.record_slow(sample, limit, port);
-        } else {
-            if limit.is_normal {
-                port.record(self.run, sample.in_flight - 1);
+            // If a later request was answered fast, this one has not waited in a queue.
+            if began_ms >= self.fast_began_ms {
+                self.record_slow(sample, limit, port);
+            } else {
+                self.overtaken = self.overtaken.saturating_add(1);
             }
-            (self.run, self.peak_run, self.is_slow) = (0, 0, false);
+        } else {
+            (self.fast_began_ms, self.threshold_ms) = (began_ms, threshold_ms);
+            if limit.is_normal {
+                port.record(self.run.saturating_add(self.overtaken), sample.in_flight - 1);
+            }
+            (self.run, self.overtaken, self.peak_run, self.is_slow) = (0, 0, 0, false);
         }
         threshold_ms
     }
@@ -141,9 +155,10 @@ impl Slowness {
     fn record_slow(&mut self, sample: LatencySample, limit: LimitState, port: &PortLatency) {
         let LatencySample { latency, is_standby, now, .. } = sample;
         if self.run == 0 {
-            self.run_began_ms = now;
+            (self.run_began_ms, self.slow_ms) = (now, latency.total_ms);
         }
-        (self.run, self.slow_ms) = (self.run.saturating_add(1), latency.total_ms);
+        self.run = self.run.saturating_add(1);
+        self.slow_ms = latency.total_ms.min(self.slow_ms + (latency.total_ms - self.slow_ms) * SLOW_RISE);
         let exceeds_peak =
             port.peak_ms > 0.0 && latency.total_ms > PEAK_FACTOR * port.peak_ms + latency.network_ms();
         self.peak_run = if is_standby && exceeds_peak { self.peak_run.saturating_add(1) } else { 0 };

@@ -2,7 +2,7 @@
 
 use super::history::share;
 use super::pods::Pods;
-use super::scenario::{BadRequests, Effect, FailureKind, Router, one_of};
+use super::scenario::{BadRequests, Effect, FailureKind, LatencyShape, Router, one_of};
 use super::{check, ensure};
 use crate::FailoverScope::{AnyCluster, FirstClusters, FirstPriority};
 use std::collections::BTreeMap;
@@ -88,6 +88,20 @@ fn long_polls_eject_nobody() {
                 share(&history.requests, |request| request.place != 0),
             );
             ensure(ejections == (0, 0) && away < 0.1, format!("{ejections:?} ejections, {away:.3} away"))
+        },
+        &[],
+    );
+}
+
+#[test]
+fn phases_of_expensive_requests_move_no_traffic() {
+    check(
+        |scenario, random| {
+            // Each phase looks like a slow cluster, until requests have been as slow elsewhere. Longer waits delay that.
+            let (wait_ms, limit) = one_of(random, &[(2_000, 0.01), (8_000, 0.025)]);
+            (scenario.latency_shape, scenario.duration_ms) = (LatencyShape::Phases(wait_ms), 300_000);
+            let away = share(&scenario.run(random).requests, |request| request.place != 0);
+            ensure(away < limit, format!("{away:.3} away"))
         },
         &[],
     );

@@ -113,7 +113,7 @@ impl<'a> Pods<'a> {
             LatencyShape::LongTail => {
                 (((10..14).map(|purpose| uniform(seed, purpose)).sum::<f64>() - 2.0) * 3f64.sqrt()).exp()
             }
-            LatencyShape::Even | LatencyShape::Waits(..) => 0.5 + uniform(seed, 1),
+            LatencyShape::Even | LatencyShape::Waits(..) | LatencyShape::Phases(_) => 0.5 + uniform(seed, 1),
         };
         let Pod { place, number, .. } = self.all[pod];
         let faults = self.scenario.places[place].faults.iter();
@@ -152,6 +152,10 @@ impl<'a> Pods<'a> {
             _ if latency_ms > scenario.timeout_ms => self.fail(pod, FailureKind::Abandoned, now),
             LatencyShape::Waits(share, ms) if uniform(request.seed, 2) < share => {
                 Answer { failure: None, latency_ms: latency_ms + ms }
+            }
+            LatencyShape::Phases(ms) if request.began % 30_000 >= 20_000 => {
+                let wait_ms = ms as f64 * (0.1 + 0.9 * uniform(request.seed, 2));
+                Answer { failure: None, latency_ms: latency_ms + wait_ms as u64 }
             }
             _ => Answer { failure: None, latency_ms },
         }

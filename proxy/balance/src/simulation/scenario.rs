@@ -125,6 +125,8 @@ pub(super) enum LatencyShape {
     LongTail,
     /// This share of the requests waits for this many milliseconds, without using a worker.
     Waits(f64, u64),
+    /// For 10 s of every 30 s, all requests wait for between a tenth of this many milliseconds and all of them.
+    Phases(u64),
 }
 
 /// Who picks the pods.
