@@ -197,11 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn denials_of_a_standby_are_not_reported() {
+    fn nothing_is_reported_of_a_standby_that_denies() {
         let balancer = two_clusters();
-        let mut attempt = retried_at(&balancer, 0);
-        attempt.record_response(403, None, 0);
-        attempt.end(Outcome::RefusedByMesh, None, 0);
+        let [mut denied, accepted] = [0, 0].map(|now| retried_at(&balancer, now));
+        denied.record_response(403, None, 0);
+        denied.end(Outcome::RefusedByMesh, None, 0);
+        accepted.end(Outcome::Success, None, 0);
         assert_eq!(balancer.health.take_report(1), []);
     }
 }

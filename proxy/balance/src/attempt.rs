@@ -132,7 +132,7 @@ impl Attempt {
         stats.sequence += 1;
         self.has_outcome = true;
         let is_failure = !matches!(outcome, Outcome::Success | Outcome::RefusedByMesh);
-        let sample = Sample {
+        let mut sample = Sample {
             is_failure,
             is_cancelled: outcome == Outcome::Cancelled,
             is_rejected: !is_failure && self.observation.is_client_error,
@@ -140,6 +140,9 @@ impl Attempt {
             began: self.began,
             now,
         };
+        if self.is_standby {
+            sample.is_failure = lock(&self.locality).standby.is_failure(outcome, &sample, stats);
+        }
         let is_ejected = |pod: &PodState| pod.ejection.is_some() || lock(&self.locality).ejection.is_some();
         let was_ejected = is_ejected(pod);
         if !was_ejected && !self.is_diverted() {
@@ -179,12 +182,7 @@ impl Attempt {
     }
 
     /// Returns the position of a pod of the locality that the outcome ejects.
-    fn record_at_locality(
-        &self,
-        outcome: Outcome,
-        mut sample: Sample,
-        stats: &mut PortStats,
-    ) -> Option<usize> {
+    fn record_at_locality(&self, outcome: Outcome, sample: Sample, stats: &mut PortStats) -> Option<usize> {
         let mut locality = lock(&self.locality);
         let latency_ms = self.record_load(&mut locality.load, &sample, stats);
         if self.is_standby {
@@ -193,7 +191,6 @@ impl Attempt {
                 standby.pacer.record_refusal(sample.now);
             }
             standby.record_overload(outcome, run.len, &stats.usual_outcomes, (self.began_ms, sample.now));
-            sample.is_failure = standby.is_failure(outcome, &sample, stats);
         } else {
             stats.usual_outcomes.record(outcome);
         }
@@ -209,8 +206,10 @@ impl Attempt {
         if is_long_poll || sample.is_failure && self.kind == AttemptKind::PodProbe {
             return None;
         }
-        if let Some(slow) = &self.excess_of {
-            lock(slow).record_excess(&sample, latency_ms, stats);
+        let excess =
+            self.excess_of.as_ref().and_then(|slow| lock(slow).record_excess(&sample, latency_ms, stats));
+        if let Some(step) = excess {
+            lock(&self.locality).standby.record_excess(step, sample.now);
         }
         let trial = self
             .trial

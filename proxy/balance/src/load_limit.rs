@@ -72,8 +72,12 @@ impl LoadLimit {
         *self = LoadLimit { slow_start_ms: Some(now), score: MAX_SCORE, ..LoadLimit::default() };
     }
 
+    pub(crate) fn is_cold(&self) -> bool {
+        self.slow_start_ms.is_some()
+    }
+
     pub(crate) fn is_active(&self) -> bool {
-        self.limit.is_some() || self.slow_start_ms.is_some()
+        self.limit.is_some() || self.is_cold()
     }
 
     /// The probability with which the limit admits the next request.
@@ -123,11 +127,8 @@ impl LoadLimit {
         }
         let is_limited = self.limit.is_some();
         let is_slow_everywhere = !sample.is_standby && self.score < 0.0;
-        let state = LimitState {
-            is_limited,
-            is_cold: self.slow_start_ms.is_some(),
-            is_normal: !is_limited || is_slow_everywhere,
-        };
+        let state =
+            LimitState { is_limited, is_cold: self.is_cold(), is_normal: !is_limited || is_slow_everywhere };
         let target_ms = self.slowness.record(sample, state, port);
         if self.slowness.is_slow || is_limited {
             self.adapt(sample, concurrency, target_ms);
@@ -157,13 +158,19 @@ impl LoadLimit {
     }
 
     /// Records the latency of a request that this locality gave up; `None` if it has failed.
-    pub(crate) fn record_excess(&mut self, latency_ms: Option<f64>, stats: &PortStats, now: u64) {
+    /// Returns what it adds to the score, if this locality is slow.
+    pub(crate) fn record_excess(
+        &mut self,
+        latency_ms: Option<f64>,
+        stats: &PortStats,
+        now: u64,
+    ) -> Option<f64> {
         let Slowness { slow_ms, threshold_ms, is_slow, .. } = self.slowness;
         let step = match latency_ms {
             // A slow answer is better than none.
             None if stats.is_quiet() => f64::MIN,
             None => -1.0,
-            Some(_) if !is_slow => return,
+            Some(_) if !is_slow => return None,
             Some(ms) => {
                 self.elsewhere_ms += (ms.min(slow_ms) - self.elsewhere_ms) / ELSEWHERE_WINDOW;
                 // The more long polls the service has, the less a slow response says.
@@ -174,5 +181,6 @@ impl LoadLimit {
             }
         };
         (self.score, self.scored_ms) = ((self.score(now) + step).clamp(MIN_SCORE, MAX_SCORE), now);
+        Some(step)
     }
 }

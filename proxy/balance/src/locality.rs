@@ -30,10 +30,12 @@ const OUTAGE_FAILURES: u32 = 4;
 const INITIAL_HARM_BUDGET: f64 = 0.1;
 const HARM_BUDGET_RATE: f64 = 0.003;
 const MAX_HARM_BUDGET: f64 = 8.0;
+/// A slow answer is no failure. So latency moves requests to another cluster only with this budget, which 67 requests earn.
+const MIN_LATENCY_BUDGET: f64 = 0.2;
 /// The excess of a slow locality may fail this many times as often as its own requests, before that counts as harm.
 const EXCESS_FAILURE_TOLERANCE: f64 = 1.5;
 /// An ejection ends when the pods in use reach this part of the failure rate that led to it.
-const EJECTION_END_RATIO: f64 = 0.75;
+const EJECTION_END_RATIO: f64 = 0.5;
 /// The failure rates that the verdicts "worse" and "failing" stand for.
 const WORSE_FAILURE_RATE: f64 = 0.8;
 const FAILING_FAILURE_RATE: f64 = 0.34;
@@ -92,6 +94,11 @@ impl LocalityState {
         self.harm < INITIAL_HARM_BUDGET || self.run.len >= OUTAGE_FAILURES
     }
 
+    /// Whether the excess may go to another cluster.
+    pub(crate) fn may_leave_cluster(&self) -> bool {
+        self.harm < -MIN_LATENCY_BUDGET || self.load.is_cold()
+    }
+
     fn add_harm(&mut self, failures: f64) {
         self.harm = (self.harm + failures).max(INITIAL_HARM_BUDGET - MAX_HARM_BUDGET);
     }
@@ -111,16 +118,21 @@ impl LocalityState {
     }
 
     /// Records the result of a request that went elsewhere, because this locality is slow or cold.
-    pub(crate) fn record_excess(&mut self, sample: &Sample, latency_ms: Option<f64>, stats: &PortStats) {
+    /// Returns the gain or loss, as [`LoadLimit::record_excess`] does.
+    pub(crate) fn record_excess(
+        &mut self,
+        sample: &Sample,
+        latency_ms: Option<f64>,
+        stats: &PortStats,
+    ) -> Option<f64> {
         self.add_harm(
             f64::from(sample.is_failure)
                 - EXCESS_FAILURE_TOLERANCE * self.long_failure_rate.value
                 - HARM_BUDGET_RATE,
         );
         self.load.excess_began_ms = None;
-        if sample.is_failure || latency_ms.is_some() {
-            self.load.record_excess(latency_ms.filter(|_| !sample.is_failure), stats, sample.now);
-        }
+        let latency_ms = if sample.is_failure { None } else { Some(latency_ms?) };
+        self.load.record_excess(latency_ms, stats, sample.now)
     }
 
     /// Follows the agent's advice as far as the caller's own results allow. Returns whether it ejects the locality.
@@ -209,7 +221,9 @@ impl LocalityState {
             self.consecutive_successes =
                 (self.consecutive_successes + 1).min(MAX_TRIAL_CONCURRENCY - MIN_TRIAL_CONCURRENCY);
         }
-        self.advice.record(sample, sample.now < stats.reports_until_ms || self.ejection.is_some());
+        // Rejections are not reported. With only its successes, a standby that rejects would look perfect.
+        let is_of_interest = sample.now < stats.reports_until_ms || self.ejection.is_some();
+        self.advice.record(sample, is_of_interest && !self.standby.rejects());
         sample.average(&mut self.failure_rate, if is_diverted { 2.0 } else { WINDOW.into() });
         if self.ejection.is_some() {
             let is_worse = self.is_worse_than_others(stats);

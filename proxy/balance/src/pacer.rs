@@ -4,8 +4,10 @@
 
 /// A refusal lengthens the interval by at least this exponent.
 const MIN_BACKOFF: f64 = 0.06;
+/// The first refusal has at least this exponent, the second half of it, and so on. So a rate that is far too high falls quickly.
+const FIRST_BACKOFF: f64 = 0.25;
 /// A quiet caller learns seldom, so its exponent is its interval over this period, up to the maximum. A timeout has the maximum.
-const BACKOFF_PERIOD_MS: f64 = 6_000.0;
+const BACKOFF_PERIOD_MS: f64 = 3_000.0;
 const MAX_BACKOFF: f64 = 0.7;
 /// The share of refusals at which the rate is stable.
 const TARGET_REFUSAL_RATE: f64 = 0.006;
@@ -16,8 +18,8 @@ const MAX_PAUSE_MS: u64 = 7_500;
 /// Requests may be this far ahead of the rate.
 const BURST_MS: f64 = 250.0;
 /// After this long without a refusal, the rate grows with time too, with the second time constant.
-const HOLD_MS: u64 = 45_000;
-const GROWTH_PERIOD_MS: f64 = 20_000.0;
+const HOLD_MS: u64 = 60_000;
+const GROWTH_PERIOD_MS: f64 = 30_000.0;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
@@ -33,6 +35,8 @@ struct Pacing {
     /// When the next request is due.
     next_ms: f64,
     refused_ms: u64,
+    /// The refusals since the rate last grew with time.
+    refusals: u32,
 }
 
 impl Pacing {
@@ -75,7 +79,15 @@ impl Pacer {
     }
 
     fn back_off(&mut self, min_backoff: f64, now: u64) {
-        let pacing = self.pacing.get_or_insert(Pacing { interval_ms: 0.1, next_ms: 0.0, refused_ms: now });
+        let pacing = self.pacing.get_or_insert(Pacing {
+            interval_ms: 0.1,
+            next_ms: 0.0,
+            refused_ms: now,
+            refusals: 0,
+        });
+        pacing.refusals =
+            if now > pacing.refused_ms + HOLD_MS { 1 } else { pacing.refusals.saturating_add(1) };
+        let min_backoff = min_backoff.max(FIRST_BACKOFF / f64::from(pacing.refusals));
         // The rate that has led to the refusal may be below the allowed one.
         pacing.interval_ms =
             pacing.interval_ms(now).max(if pacing.next_ms < now as f64 { self.interval_ms } else { 0.0 });

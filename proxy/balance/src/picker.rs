@@ -194,14 +194,26 @@ impl<'a> Picker<'a> {
         if !self.request.may_probe || !own.is_in(usual) || self.roll_for(own) < share {
             return None;
         }
+        let may_leave_cluster = lock(&own.state).may_leave_cluster();
+        let is_candidate = |other: &Locality| {
+            other.id != own.id
+                && (may_leave_cluster || other.id.0 == own.id.0)
+                && self.is_in_scope(other, usual)
+                && lock(&other.state).ejection.is_none()
+        };
+        let is_no_faster = |other: &Locality| lock(&other.state).standby.is_no_faster(self.now);
+        let has_faster = self.localities().any(|other| is_candidate(other) && !is_no_faster(other));
         let takes_excess = |other: &Locality| {
-            other.id != own.id && self.is_allowed(other, usual) && {
-                let state = lock(&other.state);
-                state.ejection.is_none()
-                    && self.roll_for(other) < state.kept_share(has_key, self.now).unwrap_or(1.0)
-            }
+            self.is_allowed(other, usual)
+                && is_candidate(other)
+                && !(has_faster && is_no_faster(other))
+                && self.roll_for(other) < lock(&other.state).kept_share(has_key, self.now).unwrap_or(1.0)
         };
         self.among(&takes_excess, self.request.tried, random)
+    }
+
+    fn localities(&self) -> impl Iterator<Item = &'a Locality> {
+        self.balancer.priorities.iter().flat_map(|priority| &priority.localities)
     }
 
     fn is_open(&self, pod: &Pod, tried: &[u64]) -> bool {
@@ -271,11 +283,11 @@ impl<'a> Picker<'a> {
         is_allowed: &dyn Fn(&Locality) -> bool,
         random: &mut impl Rng,
     ) -> Option<&'a Pod> {
-        let localities = self.balancer.priorities.iter().flat_map(|priority| &priority.localities);
-        let others = localities.filter(|other| other.id != own.id && is_allowed(other)).filter_map(|other| {
-            let mut state = lock(&other.state);
-            state.takes_trial_request(&lock(&own.state), self.now).then_some((state.run.len, other.id))
-        });
+        let others =
+            self.localities().filter(|other| other.id != own.id && is_allowed(other)).filter_map(|other| {
+                let mut state = lock(&other.state);
+                state.takes_trial_request(&lock(&own.state), self.now).then_some((state.run.len, other.id))
+            });
         let mut others: Vec<_> = others.collect();
         others.sort_by_key(|(failures, _)| *failures);
         others

@@ -11,10 +11,16 @@ use crate::rate::Rate;
 const USUAL_MEMORY: u8 = 200;
 /// After this many failures in a row, a timeout is not the fault of its request.
 const OVERLOAD_FAILURES: u32 = 6;
+/// A failure that takes this long may be a timeout behind the called service.
+const LATE_FAILURE_MS: u64 = 1_000;
 /// A rate of rejections counts as higher than the usual one from this difference on, plus two standard deviations.
-const MIN_EXCESS_REJECTIONS: f64 = 0.03;
+const MIN_EXCESS_REJECTIONS: f64 = 0.01;
 /// For how many outcomes a standby gets no retry after a rejection that counted as a failure.
-const REJECTION_MEMORY: u8 = 8;
+const REJECTION_MEMORY: u8 = 30;
+/// The bounds of the score, and for how long a negative one lets later standbys come first.
+const MIN_SCORE: f64 = -1.0;
+const MAX_SCORE: f64 = 10.0;
+const SCORE_TTL_MS: u64 = 60_000;
 
 /// The kinds of outcome that the usual pods have had lately. Each number counts down.
 #[derive(Debug, Default)]
@@ -40,9 +46,21 @@ pub(crate) struct StandbyState {
     /// The part of a failure that earlier rejections have left over.
     excess: f64,
     rejection_memory: u8,
+    /// How much faster the excess of slow localities was here, as in their own scores, and when the last request ended.
+    score: f64,
+    scored_ms: u64,
 }
 
 impl StandbyState {
+    /// Whether the excess of a slow locality has lately gained nothing here.
+    pub(crate) fn is_no_faster(&self, now: u64) -> bool {
+        self.score < 0.0 && now < self.scored_ms + SCORE_TTL_MS
+    }
+
+    pub(crate) fn record_excess(&mut self, step: f64, now: u64) {
+        (self.score, self.scored_ms) = ((self.score + step).clamp(MIN_SCORE, MAX_SCORE), now);
+    }
+
     /// Whether a retry risks a rejection here, which nothing retries.
     pub(crate) fn rejects(&self) -> bool {
         self.rejection_memory > 0
@@ -56,13 +74,14 @@ impl StandbyState {
         usual: &UsualOutcomes,
         (began_ms, now): (u64, u64),
     ) {
+        let is_run = earlier_failures >= OVERLOAD_FAILURES;
         match outcome {
             Outcome::Overload if usual.overload == 0 => self.pacer.record_refusal(now),
-            Outcome::Timeout | Outcome::Cancelled
-                if usual.timeout == 0 || earlier_failures >= OVERLOAD_FAILURES =>
-            {
+            Outcome::Success | Outcome::RefusedByMesh => {}
+            Outcome::Timeout | Outcome::Cancelled if usual.timeout == 0 || is_run => {
                 self.pacer.record_timeout(began_ms, now);
             }
+            _ if is_run && now >= began_ms + LATE_FAILURE_MS => self.pacer.record_timeout(began_ms, now),
             _ => {}
         }
     }

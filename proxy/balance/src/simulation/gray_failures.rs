@@ -2,7 +2,7 @@
 
 use super::history::{History, failed_share, share};
 use super::scenario::{
-    BadRequests, Caller, Effect, FailureKind, Fault, Load, Place, Router, Scenario, one_of,
+    BadRequests, Caller, Effect, FailureKind, Fault, LatencyShape, Load, Place, Router, Scenario, one_of,
 };
 use super::{check, ensure};
 use crate::FailoverScope;
@@ -75,6 +75,53 @@ fn a_small_standby_keeps_serving_its_own_caller() {
             at_most(0.0099, own, "of the standby's own requests failed")?;
             // The standby has room for 5 of the 12 requests in a second.
             at_most(0.85, guest / failure_rate, "of the failures remain")
+        },
+        &[],
+    );
+}
+
+#[test]
+fn a_standby_that_breaks_down_under_the_load_recovers() {
+    check(
+        |scenario, random| {
+            two_clusters(scenario, random);
+            (scenario.places[1].pods, scenario.places[1].workers, scenario.latency_ms) = (1, Some(1), 100);
+            scenario.callers = vec![Caller::new(0, 1, Load::Paced(30)), Caller::new(1, 1, Load::Paced(333))];
+            // The service in between answers 503 for each timeout.
+            (scenario.hops, scenario.duration_ms) = (1, FAULT_MS + 120_000);
+            scenario.latency_shape = LatencyShape::Waits(0.9, 1_000);
+            scenario.break_place(0);
+            let own = failed_share(scenario.run(random).during(FAULT_MS + 60_000..u64::MAX), 1);
+            at_most(0.25, own, "of the standby's own requests failed")
+        },
+        &[],
+    );
+}
+
+#[test]
+fn a_standby_pod_that_denies_loses_its_share() {
+    check(
+        |scenario, random| {
+            two_clusters(scenario, random);
+            scenario.places[1].pods = 3;
+            scenario.break_place(0);
+            scenario.add_fault(1, 1, Effect::Fails(FailureKind::Denied, 1.0));
+            at_most(0.05, failed_share(scenario.run(random).during(FAULT_MS + 20_000..u64::MAX), 0), "failed")
+        },
+        &[],
+    );
+}
+
+#[test]
+fn the_excess_passes_over_a_standby_that_is_no_faster() {
+    check(
+        |scenario, random| {
+            two_clusters(scenario, random);
+            scenario.places.push(Place { cluster: 2, priority: 2, ..scenario.places[1].clone() });
+            (0..2).for_each(|place| scenario.add_fault(place, ALL, Effect::Slow(1_000)));
+            let history = scenario.run(random);
+            let slow = share(history.during(FAULT_MS + 40_000..u64::MAX), |request| request.place != 2);
+            at_most(0.25, slow, "went to a slow cluster")
         },
         &[],
     );
