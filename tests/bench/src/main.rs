@@ -80,8 +80,8 @@ enum BenchCommand {
     Ingress(datapath::ingress::IngressArgs),
     /// Measure a sidecar's connections to an outside host, with and without EgressPolicies, and an agent's list of observed calls.
     Egress(datapath::egress::EgressArgs),
-    /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
-    /// that does not read, or packet loss.
+    /// Measure request rate and latency on long and lossy links, compared with direct calls and Envoy, and head-of-line blocking
+    /// in a session.
     Link(datapath::link::LinkArgs),
     /// Measure failed requests and the time to recovery when pods fail, compared with Envoy's outlier detection.
     Outliers(outliers::OutliersArgs),

@@ -1,4 +1,4 @@
-//! Reads the CPU time and memory of processes from `/proc`.
+//! Reads the CPU time and memory of processes, and the CPU time of the machine, from `/proc`.
 
 use anyhow::{Context, Result};
 use std::time::Duration;
@@ -67,6 +67,33 @@ pub(crate) fn peak_memory(process: u32) -> Result<u64> {
 /// Fails if the process is gone.
 pub(crate) fn proportional_memory(process: u32) -> Result<u64> {
     memory_field(&format!("/proc/{process}/smaps_rollup"), "Pss:")
+}
+
+/// The clock ticks of all cores since boot.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MachineCpu {
+    idle: u64,
+    total: u64,
+}
+
+impl MachineCpu {
+    /// # Errors
+    /// Fails if `/proc/stat` cannot be read.
+    pub(crate) fn read() -> Result<Self> {
+        let text = std::fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal.
+        let fields = text.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> =
+            fields.map(str::parse).collect::<Result<_, _>>().context("invalid /proc/stat")?;
+        Ok(MachineCpu { idle: ticks.iter().skip(3).take(2).sum(), total: ticks.iter().sum() })
+    }
+
+    /// The percentage of the time since an earlier reading in which the cores were not idle.
+    pub(crate) fn busy_percent_since(self, earlier: Self) -> f64 {
+        let (idle, total) =
+            (self.idle.saturating_sub(earlier.idle), self.total.saturating_sub(earlier.total));
+        100.0 - 100.0 * idle as f64 / total.max(1) as f64
+    }
 }
 
 fn memory_field(path: &str, name: &str) -> Result<u64> {

@@ -24,6 +24,8 @@ use tonic_prost::ProstCodec;
 
 const UNARY: &str = "/sealane.test.Echo/Unary";
 const STREAM: &str = "/sealane.test.Echo/Stream";
+/// The first eight bytes of its request are the size of its response.
+const SIZED: &str = "/sealane.test.Echo/Sized";
 const FAIL: &str = "/sealane.test.Echo/Fail";
 /// The response metadata with the server's name.
 const NAME_METADATA: &str = "x-server-name";
@@ -90,6 +92,7 @@ impl Service<http::Request<Body>> for EchoService {
             Ok(match request.uri().path() {
                 UNARY => grpc.unary(UnaryEcho { name }, request).await,
                 STREAM => grpc.streaming(StreamEcho, request).await,
+                SIZED => grpc.unary(SizedResponse, request).await,
                 FAIL => Status::failed_precondition(FAIL_MESSAGE).into_http(),
                 // hyper would send a body even in response to HEAD over HTTP/2.
                 _ if request.method() == http::Method::HEAD => http::Response::new(Body::empty()),
@@ -115,6 +118,19 @@ impl UnaryService<Vec<u8>> for UnaryEcho {
         let mut response = Response::new(request.into_inner());
         response.metadata_mut().insert(NAME_METADATA, self.name.clone());
         ready(Ok(response))
+    }
+}
+
+struct SizedResponse;
+
+impl UnaryService<Vec<u8>> for SizedResponse {
+    type Response = Vec<u8>;
+    type Future = Ready<Result<Response<Vec<u8>>, Status>>;
+
+    fn call(&mut self, request: Request<Vec<u8>>) -> Self::Future {
+        let size = request.get_ref().first_chunk().map(|size| u64::from_be_bytes(*size) as usize);
+        let response = size.map(|size| Response::new(vec![b'x'; size]));
+        ready(response.ok_or_else(|| Status::invalid_argument("the request has no size")))
     }
 }
 
@@ -153,6 +169,18 @@ impl EchoClient {
         ensure!(response.get_ref() == payload, "the response differs from the request");
         let name = response.metadata().get(NAME_METADATA).context("the response has no server name")?;
         Ok(name.to_str()?.to_owned())
+    }
+
+    /// Makes a unary call with messages of these sizes. A request has at least 8 bytes, and tonic limits a message to 4 MiB.
+    ///
+    /// # Errors
+    /// Fails unless the response has that size.
+    pub async fn sized(&mut self, request_bytes: usize, response_bytes: usize) -> Result<()> {
+        let size = (response_bytes as u64).to_be_bytes();
+        let padding = vec![b'x'; request_bytes.saturating_sub(size.len())];
+        let received = self.call(SIZED, &[&size[..], &padding].concat()).await??.into_inner().len();
+        ensure!(received == response_bytes, "the response has {received} bytes instead of {response_bytes}");
+        Ok(())
     }
 
     /// Makes a call that the server fails with a trailers-only response.

@@ -1,5 +1,7 @@
 //! The backend behind every chain: one thread that answers small requests, sends fixed-size downloads, discards uploads or
-//! streams without end. The request's first byte selects the mode.
+//! streams without end. The start of the request selects the mode.
+
+pub(crate) mod sized;
 
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
@@ -159,6 +161,10 @@ async fn serve(
             b'F' => {
                 have = 0;
                 stream.write_all(&vec![b'x'; PIECE_BYTES]).await?;
+            }
+            _ if sized::is_request(&request[..have]) => {
+                sized::respond(&mut stream, &request[..have]).await.map_err(std::io::Error::other)?;
+                have = 0;
             }
             _ if is_complete_request(&request[..have]) => {
                 have = 0;

@@ -1,6 +1,7 @@
 //! Envoy as a [`PeerProduct`] to compare with.
 
 pub(crate) mod config;
+pub(crate) mod pair;
 
 use super::identities::SERVER_NAME;
 use super::peer::{ChainAddresses, PeerProduct};

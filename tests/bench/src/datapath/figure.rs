@@ -45,7 +45,7 @@ impl fmt::Display for RepeatedMeasurement {
 }
 
 /// Formats a value with three significant digits, or with all digits before the decimal point.
-fn digits(value: f64) -> String {
+pub(crate) fn digits(value: f64) -> String {
     let digits = match value.abs() {
         v if v >= 100.0 => 0,
         v if v >= 10.0 => 1,

@@ -1,159 +1,82 @@
-//! Measures head-of-line blocking between streams of one session on a slow, lossy link: small exchanges next to a large
-//! transfer or a client that does not read. Compares with one connection per stream.
-//!
-//! Invariant: each measurement (a turn) opens its own session with its first connection, and ends before the proxies would
-//! open the next session. So with sessions on, every stream of a turn starts in one session. An endless transfer migrates to
-//! a dedicated connection before counting begins, without loss. The 1 MiB downloads stay in the session.
+//! Measures the mesh on an emulated long link. The table `cells` compares it with direct calls and Envoy, and the table
+//! `head-of-line` measures how the streams of one session delay each other.
 
+mod cells;
 mod emulator;
-mod exchange;
-mod results;
+mod head_of_line;
 mod tun;
 
-use super::backend::BenchBackend;
-use super::sealane::{self, ChainOptions, ChainTopology, SealaneChain, SessionMode};
 use super::{binary, namespace};
 use crate::report::BenchReport;
 use anyhow::Result;
-use emulator::{EmulatedLink, LinkParams};
-use exchange::TurnStats;
-use sealane_demo::harness::LocalLab;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use std::path::PathBuf;
 
-/// The age at which a session through a gateway stops accepting new streams. Once a session is 12 s old, a new stream
-/// already opens its successor.
-const SESSION_MAX_AGE: Duration = Duration::from_millis(15_500);
+/// The port of a gateway.
+const GATEWAY_PORT: u16 = 15_443;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum LinkTable {
+    /// Request rate and latency over a range of links and loads, compared with direct calls and Envoy.
+    Cells,
+    /// The latency that another stream of the same session adds to small requests.
+    HeadOfLine,
+}
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct LinkArgs {
-    /// The number of repetitions, each with new processes. One takes about six minutes.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=100))]
-    repetitions: u16,
-    /// The measurement time of each case.
-    #[arg(long, value_name = "SECONDS", default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..=9))]
+    /// Measure only this table.
+    #[arg(long, value_enum)]
+    table: Option<LinkTable>,
+    /// The number of repetitions, each with new processes [default: 3 for cells, 2 for head-of-line]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=100))]
+    repetitions: Option<u16>,
+    /// The duration of each measurement. Those of head-of-line last at most 9 s.
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// The round-trip time of the link.
-    #[arg(long, value_name = "MILLISECONDS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=200))]
-    round_trip: u64,
-    /// The number of packets lost per 10,000, in the cases with loss.
-    #[arg(long, value_name = "PACKETS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1000))]
-    loss: u64,
+    /// The `sealane-proxy` binary. By default, it is the one beside `sealane`.
+    #[arg(long, value_name = "PATH")]
+    proxy: Option<PathBuf>,
     /// The link's bandwidth in each direction, in Mbit/s.
     #[arg(long, value_name = "MBITS", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1000))]
     bandwidth: u64,
-    /// How the calling proxy reaches the called one. The link is in front of the gateway, or between the two proxies.
-    #[arg(long, value_enum, default_value = "gateway")]
-    reach: ChainTopology,
-    /// The TCP congestion control of every socket. With round trips this long and this much loss, cubic behaves like reno.
-    #[arg(long, value_name = "NAME", default_value = "reno")]
-    congestion_control: String,
-    /// Run only these background loads; all by default. The case without background load always runs.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    beside: Vec<BackgroundLoad>,
+    #[command(flatten, next_help_heading = "Options of the table cells")]
+    cells: cells::CellsArgs,
+    #[command(flatten, next_help_heading = "Options of the table head-of-line")]
+    head_of_line: head_of_line::HeadOfLineArgs,
 }
 
 impl LinkArgs {
-    fn round_trip(&self) -> Duration {
-        Duration::from_millis(self.round_trip)
+    fn selects(&self, table: LinkTable) -> bool {
+        self.table.is_none_or(|only| only == table)
     }
 
-    fn wants(&self, beside: BackgroundLoad) -> bool {
-        beside == BackgroundLoad::Nothing || self.beside.is_empty() || self.beside.contains(&beside)
+    fn bytes_per_second(&self) -> u64 {
+        self.bandwidth * 1_000_000 / 8
+    }
+
+    fn proxy(&self) -> Result<PathBuf> {
+        super::proxy_binary(self.proxy.as_deref(), &binary()?)
     }
 }
-
-/// The background load that shares the session with the small exchanges.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum BackgroundLoad {
-    /// An idle connection.
-    Nothing,
-    /// An endless download.
-    Download,
-    /// Downloads of 1 MiB, each on a new connection, with pauses.
-    Pieces,
-    /// An endless upload.
-    Upload,
-    /// A client that requests a download but does not read it.
-    Unread,
-}
-
-const BACKGROUND_LOADS: [BackgroundLoad; 5] = [
-    BackgroundLoad::Nothing,
-    BackgroundLoad::Download,
-    BackgroundLoad::Pieces,
-    BackgroundLoad::Upload,
-    BackgroundLoad::Unread,
-];
-
-/// One case of the link benchmark: packet loss, background load and session mode. Its ordering sorts the result tables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LinkCase {
-    /// Lost packets per 10,000.
-    loss: u64,
-    beside: BackgroundLoad,
-    sessions: SessionMode,
-}
-
-/// The measurements of each case.
-type LinkResults = BTreeMap<LinkCase, TurnStats>;
 
 pub(crate) async fn run(args: LinkArgs) -> Result<BenchReport> {
-    binary()?;
-    if !namespace::inside() {
+    if let Some(job) = &args.cells.job {
+        cells::job::run_and_print(job).await?;
+        std::process::exit(0);
+    }
+    // This may download Envoy, so it precedes the namespace.
+    let plan = if args.selects(LinkTable::Cells) { Some(cells::CellsPlan::new(&args).await?) } else { None };
+    if args.selects(LinkTable::HeadOfLine) && !namespace::inside() {
+        args.proxy()?;
         let Err(why) = namespace::enter();
         return Err(why.context("the link needs a network namespace of its own"));
     }
-    namespace::set_congestion_control(&args.congestion_control)?;
-    let port = match args.reach {
-        ChainTopology::Gateway => 15_443,
-        ChainTopology::Direct => 15_008,
-    };
-    let link_params =
-        LinkParams { port, round_trip: args.round_trip(), bytes_per_second: args.bandwidth * 1_000_000 / 8 };
-    let link = EmulatedLink::build(link_params)?;
-    let mut found = LinkResults::new();
-    for number in 0..args.repetitions {
-        for sessions in [SessionMode::Kept, SessionMode::Off] {
-            eprintln!("repetition {} of {}, sessions {sessions:?}", number + 1, args.repetitions);
-            repeat(&args, &link, sessions, &mut found).await?;
-        }
+    let mut report = BenchReport::new("Slow link");
+    if let Some(plan) = plan {
+        cells::run(&plan, &mut report).await;
     }
-    Ok(results::report(&args, &found, &link.packet_counts()))
-}
-
-async fn repeat(
-    args: &LinkArgs,
-    link: &EmulatedLink,
-    sessions: SessionMode,
-    found: &mut LinkResults,
-) -> Result<()> {
-    link.set_loss(0);
-    let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "info")?;
-    let chain = SealaneChain::start(
-        &lab,
-        &ChainOptions { topology: args.reach, sessions, meshed: false, proxy: None, workers: 1 },
-    )
-    .await?;
-    let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);
-    let entry = chain.wait_until_reachable().await?;
-    let mut began = Instant::now();
-    let span = Duration::from_secs(args.seconds);
-    for loss in [0, args.loss] {
-        for beside in BACKGROUND_LOADS.into_iter().filter(|beside| args.wants(*beside)) {
-            sleep_until(began + SESSION_MAX_AGE).await;
-            link.set_loss(loss);
-            began = Instant::now();
-            let (before, backend) = (chain.sessions().await?, Arc::clone(&backend));
-            // The measurement blocks, so it gets its own thread.
-            let turn = tokio::task::spawn_blocking(move || exchange::turn(entry, &backend, beside, span));
-            let mut stats = turn.await??;
-            stats.sessions = chain.sessions().await? - before;
-            eprintln!("  {beside:?}, {loss} of 10,000 packets lost: {}", stats.summary());
-            found.entry(LinkCase { loss, beside, sessions }).or_default().add(stats);
-        }
+    if args.selects(LinkTable::HeadOfLine) {
+        head_of_line::run(&args, &mut report).await?;
     }
-    Ok(())
+    Ok(report)
 }

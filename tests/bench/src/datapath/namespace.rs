@@ -29,19 +29,27 @@ pub(crate) fn inside() -> bool {
 /// # Errors
 /// Returns only if the namespace cannot be created.
 pub(crate) fn enter() -> Result<Infallible> {
-    let namespace = |inside: &[&str]| {
-        let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--net", "sh", "-c", SETUP_SCRIPT, "sh"]).args(inside);
-        command
-    };
-    let tried = namespace(&["true"]).stdin(Stdio::null()).stdout(Stdio::null()).output();
+    let tried = unshare().arg("true").stdin(Stdio::null()).stdout(Stdio::null()).output();
     let tried = tried.context("can not run unshare")?;
     if !tried.status.success() {
         return Err(anyhow!("{}", String::from_utf8_lossy(&tried.stderr).trim()));
     }
+    Err(own_program()?.args(std::env::args_os().skip(1)).exec().into())
+}
+
+/// The command that runs this program inside a new namespace.
+pub(crate) fn own_program() -> Result<Command> {
     let own = std::env::current_exe().context("no path of the benchmark itself")?;
-    let mut command = namespace(&[]);
-    Err(command.arg(own).args(std::env::args_os().skip(1)).env(INSIDE_ENV_VAR, "1").exec().into())
+    let mut command = unshare();
+    command.arg(own).env(INSIDE_ENV_VAR, "1");
+    Ok(command)
+}
+
+/// The command that runs its further arguments inside a new namespace.
+fn unshare() -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--user", "--map-root-user", "--net", "sh", "-c", SETUP_SCRIPT, "sh"]);
+    command
 }
 
 /// Like [`enter`], but stays in the machine's namespace if none can be created. Returns a note for the report that says
@@ -98,7 +106,8 @@ pub(super) fn redirect(range: &str, port: u16, capture_port: u16) -> Result<()> 
     ))
 }
 
-fn run(program: &str, arguments: &str) -> Result<()> {
+/// Runs a program with arguments that are separated by spaces.
+pub(super) fn run(program: &str, arguments: &str) -> Result<()> {
     let output = Command::new(program).args(arguments.split(' ')).output();
     let output = output.with_context(|| format!("cannot run {program}"))?;
     ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr).trim());

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The timeout for all three processes to start.
+/// The timeout for all processes of a chain to start.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The listen addresses and the certificate directory of a chain's processes.
@@ -82,27 +82,40 @@ impl PeerChain {
             backend,
             files,
         };
-        let mut processes = Vec::new();
-        for (hop, configuration) in HOPS.into_iter().zip(product.configurations(&plan)) {
-            // Always name the configuration file `.json`: Envoy detects the format by the extension, and HAProxy ignores the
-            // extension.
-            let file = plan.files.join(format!("{hop}.json"));
-            std::fs::write(&file, configuration)
-                .with_context(|| format!("cannot write {}", file.display()))?;
-            processes.push(start_process(lab, &format!("{name}-{hop}"), product.command(&file))?);
-        }
-        let answered = async || {
-            if product.is_grpc() {
-                grpc::call_once(plan.entry).await.map(Some)
-            } else {
-                load::send_once(plan.entry, product.readiness_request()).await.map(Some)
-            }
-        };
-        let standing = wait::until(&format!("the chain of {name} answers"), STARTUP_TIMEOUT, answered).await;
-        standing.with_context(|| processes.iter().map(ChildProcess::log_text).collect::<String>())?;
+        let configurations = HOPS.into_iter().zip(product.configurations(&plan));
+        let processes = start_hops(lab, product, &plan.files, configurations, plan.entry).await?;
         let hops = HopProcesses::of(processes.iter().map(|process| vec![process.id()]).collect());
         Ok(PeerChain { entry: plan.entry, hops, _processes: processes })
     }
+}
+
+/// Starts one process for each hop's name and configuration, and waits until a request to `entry` succeeds.
+pub(super) async fn start_hops(
+    lab: &LocalLab,
+    product: &impl PeerProduct,
+    files: &Path,
+    configurations: impl IntoIterator<Item = (&'static str, String)>,
+    entry: SocketAddr,
+) -> Result<Vec<ChildProcess>> {
+    let name = product.name();
+    let mut processes = Vec::new();
+    for (hop, configuration) in configurations {
+        // Always name the configuration file `.json`: Envoy detects the format by the extension, and HAProxy ignores the
+        // extension.
+        let file = files.join(format!("{hop}.json"));
+        std::fs::write(&file, configuration).with_context(|| format!("cannot write {}", file.display()))?;
+        processes.push(start_process(lab, &format!("{name}-{hop}"), product.command(&file))?);
+    }
+    let answered = async || {
+        if product.is_grpc() {
+            grpc::call_once(entry).await.map(Some)
+        } else {
+            load::send_once(entry, product.readiness_request()).await.map(Some)
+        }
+    };
+    let standing = wait::until(&format!("the chain of {name} answers"), STARTUP_TIMEOUT, answered).await;
+    standing.with_context(|| processes.iter().map(ChildProcess::log_text).collect::<String>())?;
+    Ok(processes)
 }
 
 /// Starts a process of another product.

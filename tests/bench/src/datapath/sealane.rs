@@ -5,7 +5,8 @@ use super::hop::HopProcesses;
 use super::{grpc, load};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{
-    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, inspect, wait,
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, inspect, manifests,
+    wait,
 };
 use sealane_trust::post_quantum::POST_QUANTUM_ENV_VAR;
 use std::net::SocketAddr;
@@ -60,6 +61,8 @@ pub(crate) struct ChainOptions<'a> {
     pub(crate) sessions: SessionMode,
     /// Whether the pods are meshed, so that the caller's sidecar handles HTTP.
     pub(crate) meshed: bool,
+    /// Whether the called pod has a sidecar. Without one, the gateway terminates TLS.
+    pub(crate) called_sidecar: bool,
     /// The `sealane-proxy` binary. Without it, the proxies run `sealane proxy`.
     pub(crate) proxy: Option<&'a Path>,
     /// The number of worker threads of each proxy.
@@ -69,7 +72,14 @@ pub(crate) struct ChainOptions<'a> {
 impl<'a> ChainOptions<'a> {
     /// A chain through a gateway, with sessions.
     pub(crate) fn through_gateway(proxy: Option<&'a Path>, meshed: bool, workers: u16) -> Self {
-        ChainOptions { topology: ChainTopology::Gateway, sessions: SessionMode::Kept, meshed, proxy, workers }
+        ChainOptions {
+            topology: ChainTopology::Gateway,
+            sessions: SessionMode::Kept,
+            meshed,
+            called_sidecar: true,
+            proxy,
+            workers,
+        }
     }
 }
 
@@ -95,7 +105,7 @@ impl SealaneChain {
         options: &ChainOptions<'_>,
         agent: &[String],
     ) -> Result<Self> {
-        let ChainOptions { topology, sessions, meshed, proxy, workers } = *options;
+        let ChainOptions { topology, sessions, meshed, called_sidecar, proxy, workers } = *options;
         let federation = LocalFederation::of(lab, 1).await?;
         let site = |name, block| {
             let mut spec = LabClusterSpec::new(name, block);
@@ -111,9 +121,15 @@ impl SealaneChain {
         };
         let (mut east, mut west) = tokio::try_join!(site("east", EAST), site("west", WEST))?;
         west.serve("shop", "echo", 80)?;
-        let echo =
-            LocalPodSpec::server("echo-1", "echo", lab.address(WEST_PODS, 10), 8080, 15_008).of("echo");
-        west.start_pod(LocalPodSpec { meshed, ..echo }).await?;
+        let (address, mut called_admins) = (lab.address(WEST_PODS, 10), Vec::new());
+        if called_sidecar {
+            let echo = LocalPodSpec::client("echo-1", "echo", address, 15_008);
+            west.start_pod(LocalPodSpec { meshed, ..echo }).await?;
+            called_admins.push(west.pod("echo-1")?.admin);
+        } else {
+            west.apply("shop.echo-1.pod", &manifests::pod("west", "shop", "echo-1", "echo", address, None))?;
+        }
+        add_endpoint(&west, lab, "echo", backend(lab).port())?;
         match sessions {
             SessionMode::Kept => west.export("shop", "echo")?,
             SessionMode::Off => west.export_without_sessions("shop", "echo")?,
@@ -121,9 +137,6 @@ impl SealaneChain {
         let client = LocalPodSpec::client("client", "client", lab.address(EAST_PODS, 10), 15_008);
         let client = client.calling("echo", 80, 18_001).calling("grpc", 80, 18_002);
         east.start_pod(LocalPodSpec { meshed, ..client }).await?;
-        // Replace the demo application with the benchmark's backend.
-        west.pod_mut("echo-1")?.kill_app()?;
-        let called_admins = vec![west.pod("echo-1")?.admin];
         Ok(SealaneChain { _federation: federation, east, west, called_admins })
     }
 
@@ -144,7 +157,7 @@ impl SealaneChain {
     /// Exports the running gRPC backend, and waits until it responds through the chain. Returns the address for clients.
     pub(crate) async fn export_grpc(&self, lab: &LocalLab) -> Result<SocketAddr> {
         self.west.serve("shop", "grpc", 80)?;
-        self.west.add_endpoint("grpc", "echo-1", grpc_backend(lab).port())?;
+        add_endpoint(&self.west, lab, "grpc", grpc_backend(lab).port())?;
         self.west.export("shop", "grpc")?;
         let entry = self.east.pod("client")?.calls("shop/grpc:80")?;
         let answered = async || grpc::call_once(entry).await.map(Some);
@@ -226,4 +239,10 @@ impl SealaneChain {
         let probers = [&self.east.agent, &self.west.agent, &self.east.gateway];
         probers.into_iter().flatten().try_for_each(|process| process.signal(rustix::process::Signal::STOP))
     }
+}
+
+/// Makes a port of the pod `echo-1` an endpoint of a service, whether the pod has a sidecar or not.
+fn add_endpoint(west: &LabCluster, lab: &LocalLab, service: &str, port: u16) -> Result<()> {
+    let slice = manifests::slice(west.name(), "shop", service, "echo-1", lab.address(WEST_PODS, 10), port);
+    west.apply(&format!("shop.{service}.echo-1.slice"), &slice)
 }

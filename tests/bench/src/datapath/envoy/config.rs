@@ -67,6 +67,16 @@ pub(crate) fn inbound_sidecar(
     bootstrap(&listener("in", at, vec![chain]), vec![cluster])
 }
 
+/// Disables the timeout of a sidecar's HTTP route, which is 15 s by default.
+pub(crate) fn without_route_timeout(mut sidecar: Value) -> Value {
+    let filter = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+    if let Some(route) = sidecar.pointer_mut(&format!("{filter}/route_config/virtual_hosts/0/routes/0/route"))
+    {
+        route["timeout"] = json!("0s");
+    }
+    sidecar
+}
+
 /// Sets the upstream protocol of an Envoy cluster.
 pub(crate) fn with_protocol(mut cluster: Value, protocol: EnvoyProtocol) -> Value {
     if matches!(protocol, EnvoyProtocol::Http2 | EnvoyProtocol::Grpc) {

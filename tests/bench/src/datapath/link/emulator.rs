@@ -4,6 +4,7 @@
 //! arrives, and the packet is then written back for the kernel to deliver.
 
 use super::tun;
+use crate::datapath::namespace;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::hash::{DefaultHasher, Hasher};
@@ -42,6 +43,8 @@ pub(super) struct LinkParams {
     pub(super) round_trip: Duration,
     /// The bandwidth of each direction.
     pub(super) bytes_per_second: u64,
+    /// The seed that decides which packets are lost.
+    pub(super) seed: u64,
 }
 
 /// Counts of forwarded and dropped packets.
@@ -84,13 +87,25 @@ impl EmulatedLink {
         });
         let shared = Arc::<EmulatorState>::default();
         let link = EmulatedLink(Arc::clone(&shared));
-        std::thread::spawn(move || log_failure(carry(&device, params.port, lanes, &shared)));
+        std::thread::spawn(move || log_failure(carry(&device, params, lanes, &shared)));
         Ok(link)
     }
 
     /// Sets the number of lost packets per 10,000.
     pub(super) fn set_loss(&self, loss: u64) {
         self.0.loss.store(loss, Ordering::Relaxed);
+    }
+
+    /// Sets the congestion control of both ends of new connections over the link. It is an attribute of the link's route, because
+    /// a namespace's default is limited to `tcp_allowed_congestion_control`, which often lacks CUBIC.
+    ///
+    /// # Errors
+    /// Fails if the kernel does not have that algorithm.
+    pub(super) fn set_congestion_control(&self, name: &str) -> Result<()> {
+        namespace::run(
+            "ip",
+            &format!("route replace default dev {DEVICE} src 127.0.0.1 table 100 congctl {name}"),
+        )
     }
 
     /// The packet counts so far.
@@ -113,7 +128,7 @@ type ScheduledPacket = (Instant, Vec<u8>);
 
 fn carry(
     mut device: &File,
-    port: u16,
+    params: LinkParams,
     mut lanes: [(LinkDirection, Sender<ScheduledPacket>); 2],
     shared: &EmulatorState,
 ) -> io::Result<()> {
@@ -124,10 +139,10 @@ fn carry(
         let packet = &packet[..length];
         // Skip packets that are not to or from the emulated port, such as those that the kernel itself sends on every
         // device.
-        let Some(direction) = direction(packet, port) else { continue };
+        let Some(direction) = direction(packet, params.port) else { continue };
         let (lane, arrivals) = &mut lanes[direction];
         number += 1;
-        let counter = if is_lost(number, shared.loss.load(Ordering::Relaxed)) {
+        let counter = if is_lost(params.seed, number, shared.loss.load(Ordering::Relaxed)) {
             &shared.lost
         } else if let Some(arrives) = lane.enqueue(Instant::now(), length) {
             arrivals.send((arrives, packet.to_vec())).map_err(io::Error::other)?;
@@ -161,9 +176,10 @@ fn direction(packet: &[u8], port: u16) -> Option<usize> {
     Some(usize::from(destination != port.to_be_bytes()))
 }
 
-/// Whether this packet is lost. Pseudo-random, and the same in each run.
-fn is_lost(number: u64, loss: u64) -> bool {
+/// Whether this packet is lost. Pseudo-random, and the same in each run with this seed.
+fn is_lost(seed: u64, number: u64, loss: u64) -> bool {
     let mut hasher = DefaultHasher::new();
+    hasher.write_u64(seed);
     hasher.write_u64(number);
     hasher.finish() % 10_000 < loss
 }
@@ -212,7 +228,7 @@ mod tests {
         let start = Instant::now();
         // At this link's bandwidth, sending a packet of 1,000 bytes takes a millisecond.
         let mut lane = LinkDirection::new(
-            LinkParams { port: 1, round_trip: 10 * MS, bytes_per_second: 1_000_000 },
+            LinkParams { port: 1, round_trip: 10 * MS, bytes_per_second: 1_000_000, seed: 0 },
             start,
         );
         let arrives: Vec<_> = (0..13).map(|_| lane.enqueue(start, 1000)).collect();
@@ -224,7 +240,7 @@ mod tests {
 
     #[test]
     fn loss_rate_matches_the_setting() {
-        let lost = |loss| (0..1_000_000).filter(|number| is_lost(*number, loss)).count();
+        let lost = |loss| (0..1_000_000).filter(|number| is_lost(0, *number, loss)).count();
         assert_eq!(lost(0), 0);
         assert!((900..1_100).contains(&lost(10)), "{}", lost(10));
     }

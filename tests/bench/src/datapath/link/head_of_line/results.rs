@@ -1,7 +1,10 @@
 //! Reports the link benchmark's latencies, in round trips.
 
-use super::emulator::PacketCounts;
-use super::{BACKGROUND_LOADS, BackgroundLoad, LinkArgs, LinkCase, LinkResults, TurnStats, namespace};
+use super::{
+    BACKGROUND_LOADS, BackgroundLoad, LinkArgs, LinkCase, LinkResults, TurnStats, namespace, repetitions,
+    turn_seconds,
+};
+use crate::datapath::link::emulator::PacketCounts;
 use crate::datapath::sealane::{ChainTopology, SessionMode};
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
@@ -11,14 +14,14 @@ type LatencySelector = fn(&TurnStats) -> &LatencySamples;
 const PERSISTENT: LatencySelector = |stats| &stats.persistent;
 const NEW: LatencySelector = |stats| &stats.new;
 
-/// Builds the report.
-pub(super) fn report(args: &LinkArgs, found: &LinkResults, counts: &PacketCounts) -> BenchReport {
-    let mut report = BenchReport::new("Streams of one session over a slow link");
-    let cases = [0, args.loss].into_iter().flat_map(|loss| BACKGROUND_LOADS.map(|beside| (loss, beside)));
-    report.ratios = cases.filter_map(|(loss, beside)| ratio(args, found, loss, beside)).collect();
-    report.tables = vec![table(args, found)];
-    report.notes = notes(args, counts);
-    report
+/// Adds the table, its ratios and its notes to the report.
+pub(super) fn add_to(report: &mut BenchReport, args: &LinkArgs, found: &LinkResults, counts: &PacketCounts) {
+    let cases = [0, args.head_of_line.loss]
+        .into_iter()
+        .flat_map(|loss| BACKGROUND_LOADS.map(|beside| (loss, beside)));
+    report.ratios.extend(cases.filter_map(|(loss, beside)| ratio(args, found, loss, beside)));
+    report.tables.push(table(args, found));
+    report.notes.extend(notes(args, counts));
 }
 
 /// The latency that a benchmark case adds, in round trips: its p99 minus the median of the same case without background load
@@ -26,7 +29,7 @@ pub(super) fn report(args: &LinkArgs, found: &LinkResults, counts: &PacketCounts
 fn added(args: &LinkArgs, found: &LinkResults, case: LinkCase, kind: LatencySelector) -> Option<f64> {
     let quiet = found.get(&LinkCase { loss: 0, beside: BackgroundLoad::Nothing, ..case })?;
     let (slow, usual) = (kind(found.get(&case)?).quantile(0.99)?, kind(quiet).quantile(0.5)?);
-    Some((slow.as_secs_f64() - usual.as_secs_f64()) / args.round_trip().as_secs_f64())
+    Some((slow.as_secs_f64() - usual.as_secs_f64()) / args.head_of_line.round_trip().as_secs_f64())
 }
 
 fn ratio(args: &LinkArgs, found: &LinkResults, loss: u64, beside: BackgroundLoad) -> Option<String> {
@@ -77,25 +80,26 @@ fn table(args: &LinkArgs, found: &LinkResults) -> ReportTable {
 }
 
 fn notes(args: &LinkArgs, counts: &PacketCounts) -> Vec<String> {
-    let location = match args.reach {
+    let location = match args.head_of_line.reach {
         ChainTopology::Gateway => "before the called cluster's gateway",
         ChainTopology::Direct => "between the two sidecars",
     };
-    let shared = match args.reach {
+    let shared = match args.head_of_line.reach {
         ChainTopology::Gateway => "With sessions kept, one session begins in each turn",
         ChainTopology::Direct => "With sessions kept, all turns of a repetition share one session",
     };
     vec![
         format!(
-            "The link is {location}: {} ms round trip, {} Mbit/s in each direction, a queue for one round trip. It carried {} \
+            "Head-of-line: the link is {location}: {} ms round trip, {} Mbit/s in each direction, a queue for one round trip. It carried {} \
              packets, lost {}, and turned away {} that found the queue full.",
-            args.round_trip, args.bandwidth, counts.carried, counts.lost, counts.queue_drops
+            args.head_of_line.round_trip, args.bandwidth, counts.carried, counts.lost, counts.queue_drops
         ),
-        format!("Congestion control of every socket: {}.", namespace::congestion_control()),
+        format!("Congestion control of every socket in that table: {}.", namespace::congestion_control()),
         format!(
             "Added is the p99 minus the median of the same exchanges beside nothing and without loss. {} repetitions, {} s a \
              turn.",
-            args.repetitions, args.seconds
+            repetitions(args),
+            turn_seconds(args)
         ),
         format!("{shared}. More mean that not everything went by the same one."),
     ]
