@@ -192,7 +192,7 @@ impl Attempt {
             }
             standby.record_overload(outcome, run.len, &stats.usual_outcomes, (self.began_ms, sample.now));
         } else {
-            stats.usual_outcomes.record(outcome);
+            stats.usual_outcomes.record(outcome, locality.is_failing());
         }
         let is_long_poll = sample.is_cancelled
             && sample.now >= self.began_ms + MIN_LONG_POLL_MS

@@ -1,8 +1,10 @@
 //! The adaptive concurrency limit of a slow locality, and the slow start of a cold one. The excess goes to another locality.
 //!
-//! There is no limit until the locality is [slow](crate::slowness). From then on, a response that took twice the target latency at
+//! A usual locality has no limit until it is [slow](crate::slowness). From then on, a response that took twice the target latency at
 //! a concurrency of eight moves the limit towards four, and a fast one raises it. A limit below one is the probability with which an
 //! idle caller may send. So the same rule holds for one busy caller and for many quiet ones.
+//!
+//! A standby has an initial limit from its first request on. Otherwise a burst would fill its queue before any response is slow.
 
 use crate::peak_ewma::{MIN_SLOW_START_SHARE, SLOW_START_PERIOD_MS};
 use crate::port_stats::PortStats;
@@ -18,9 +20,14 @@ const MIN_RATIO: f64 = 0.1;
 const MAX_RATIO: f64 = 2.0;
 /// A limit ends after this long without slowness, if it has grown above one.
 const LIMIT_TTL_MS: u64 = 6_000;
-const STANDBY_LIMIT_TTL_MS: u64 = 60_000;
+const STANDBY_LIMIT_TTL_MS: u64 = 300_000;
 /// A request counts against the limit for at most this long, so that long polls and streams cannot use it up.
 const REQUEST_TTL_MS: u64 = 6_000;
+/// The initial limit of a standby that has had no request for the idle period.
+const INITIAL_LIMIT: f64 = 4.0;
+const STANDBY_IDLE_MS: u64 = 60_000;
+/// A request counts against it for this long. Streams give no latency, so a full limit also doubles after this time without one.
+const INITIAL_TTL_MS: u64 = 3_000;
 /// The share of the excess that may leave at first. It doubles with each response that is faster elsewhere, and falls with each slower one.
 const FIRST_EXCESS_SHARE: f64 = 0.1;
 /// The bounds of the exponent, which is called the score.
@@ -40,15 +47,18 @@ struct Limit {
     requests: VecDeque<u64>,
     /// When the locality was last slow.
     last_slow_ms: u64,
+    /// When an initial limit last saw a latency, or doubled. `None` once the locality has been slow.
+    initial_ms: Option<u64>,
 }
 
 impl Limit {
-    fn new(concurrency: f64, now: u64) -> Box<Self> {
-        Box::new(Limit { concurrency, requests: VecDeque::new(), last_slow_ms: now })
+    fn new(concurrency: f64, initial_ms: Option<u64>, now: u64) -> Box<Self> {
+        Box::new(Limit { concurrency, requests: VecDeque::new(), last_slow_ms: now, initial_ms })
     }
 
     fn in_flight(&self, now: u64) -> f64 {
-        (self.requests.len() - self.requests.partition_point(|began| began + REQUEST_TTL_MS <= now)) as f64
+        let ttl_ms = if self.initial_ms.is_some() { INITIAL_TTL_MS } else { REQUEST_TTL_MS };
+        (self.requests.len() - self.requests.partition_point(|began| began + ttl_ms <= now)) as f64
     }
 }
 
@@ -64,6 +74,7 @@ pub(crate) struct LoadLimit {
     /// When the last of them began, if none has ended since. Until a place proves faster, they go one at a time.
     pub(crate) excess_began_ms: Option<u64>,
     slow_start_ms: Option<u64>,
+    last_request_ms: Option<u64>,
 }
 
 impl LoadLimit {
@@ -103,10 +114,20 @@ impl LoadLimit {
     }
 
     /// Counts a request against the limit, if there is one. Returns its concurrency; it then needs [`LoadLimit::end`].
-    pub(crate) fn begin(&mut self, now: u64) -> Option<f32> {
+    pub(crate) fn begin(&mut self, is_standby: bool, now: u64) -> Option<f32> {
+        let was_idle = self.last_request_ms.replace(now).is_none_or(|at| now > at + STANDBY_IDLE_MS);
+        if is_standby && was_idle && self.limit.as_ref().is_none_or(|limit| limit.concurrency > INITIAL_LIMIT)
+        {
+            self.limit = Some(Limit::new(INITIAL_LIMIT, Some(now), now));
+        }
         let limit = self.limit.as_mut()?;
         limit.requests.drain(..limit.requests.len() - limit.in_flight(now) as usize);
         limit.requests.push_back(now);
+        if limit.requests.len() as f64 >= limit.concurrency
+            && limit.initial_ms.is_some_and(|at| now >= at + INITIAL_TTL_MS)
+        {
+            (limit.concurrency, limit.initial_ms) = (2.0 * limit.concurrency, Some(now));
+        }
         Some(limit.concurrency.min(limit.requests.len() as f64) as f32)
     }
 
@@ -125,12 +146,12 @@ impl LoadLimit {
         {
             self.score = 0.0;
         }
-        let is_limited = self.limit.is_some();
+        let is_limited = self.limit.as_ref().is_some_and(|limit| limit.initial_ms.is_none());
         let is_slow_everywhere = !sample.is_standby && self.score < 0.0;
         let state =
             LimitState { is_limited, is_cold: self.is_cold(), is_normal: !is_limited || is_slow_everywhere };
         let target_ms = self.slowness.record(sample, state, port);
-        if self.slowness.is_slow || is_limited {
+        if self.slowness.is_slow || self.limit.is_some() {
             self.adapt(sample, concurrency, target_ms);
         }
     }
@@ -140,7 +161,9 @@ impl LoadLimit {
         // A standby's own callers come first, so no other place needs to be faster than it.
         let elsewhere_ms = if sample.is_standby { 0.0 } else { FASTER_FACTOR * self.elsewhere_ms };
         let ratio = (target_ms.max(elsewhere_ms) / latency.total_ms).clamp(MIN_RATIO, MAX_RATIO);
-        let limit = self.limit.get_or_insert_with(|| Limit::new(in_flight as f64 * ratio.min(0.5), now));
+        let limit =
+            self.limit.get_or_insert_with(|| Limit::new(in_flight as f64 * ratio.min(0.5), None, now));
+        limit.initial_ms = limit.initial_ms.filter(|_| !is_slow).map(|_| now);
         if is_slow {
             limit.last_slow_ms = now;
         }
@@ -182,5 +205,24 @@ impl LoadLimit {
         };
         (self.score, self.scored_ms) = ((self.score(now) + step).clamp(MIN_SCORE, MAX_SCORE), now);
         Some(step)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Offers a standby a stream in each millisecond, and counts those that it admits.
+    fn admitted(load: &mut LoadLimit, ms: std::ops::Range<u64>) -> usize {
+        ms.filter(|now| load.admitted_share(*now) > 0.0 && load.begin(true, *now).is_some()).count()
+    }
+
+    #[test]
+    fn a_standby_begins_with_few_requests_and_takes_all_streams_later() {
+        let load = &mut LoadLimit::default();
+        assert_eq!(admitted(load, 0..1_000), 4);
+        admitted(load, 1_000..40_000);
+        assert_eq!(admitted(load, 40_000..41_000), 1_000);
+        assert_eq!(admitted(load, 200_000..201_000), 4, "after an idle period");
     }
 }

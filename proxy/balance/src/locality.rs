@@ -94,6 +94,10 @@ impl LocalityState {
         self.harm < INITIAL_HARM_BUDGET || self.run.len >= OUTAGE_FAILURES
     }
 
+    pub(crate) fn is_failing(&self) -> bool {
+        self.trial.is_some() || self.ejection.is_some()
+    }
+
     /// Whether the excess may go to another cluster.
     pub(crate) fn may_leave_cluster(&self) -> bool {
         self.harm < -MIN_LATENCY_BUDGET || self.load.is_cold()

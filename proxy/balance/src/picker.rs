@@ -131,6 +131,7 @@ impl<'a> Picker<'a> {
                 draw,
             });
         }
+        let is_standby = !pod.locality.is_in(usual);
         Some(Attempt {
             position: pod.position,
             flags: AttemptFlags::default(),
@@ -141,8 +142,8 @@ impl<'a> Picker<'a> {
             kind: if self.request.may_probe { self.claim(pod) } else { AttemptKind::Regular },
             trial,
             excess_of,
-            concurrency: lock(&pod.locality.state).load.begin(self.now),
-            is_standby: !pod.locality.is_in(usual),
+            concurrency: lock(&pod.locality.state).load.begin(is_standby, self.now),
+            is_standby,
             key: self.request.key,
             began: self.stats.sequence,
             began_ms: self.now,

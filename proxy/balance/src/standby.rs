@@ -31,9 +31,11 @@ pub(crate) struct UsualOutcomes {
 }
 
 impl UsualOutcomes {
-    pub(crate) fn record(&mut self, outcome: Outcome) {
+    /// Pods that fail may call a standby themselves, and pass on its refusals. So those do not become usual during a fault.
+    pub(crate) fn record(&mut self, outcome: Outcome, is_failing: bool) {
         let next = |memory: u8, is_seen| if is_seen { USUAL_MEMORY } else { memory.saturating_sub(1) };
-        self.overload = next(self.overload, outcome == Outcome::Overload);
+        self.overload =
+            next(self.overload, outcome == Outcome::Overload && (!is_failing || self.overload > 0));
         self.timeout = next(self.timeout, matches!(outcome, Outcome::Timeout | Outcome::Cancelled));
         self.refusal = next(self.refusal, outcome == Outcome::RefusedByMesh);
     }
