@@ -2,7 +2,8 @@
 //!
 //! Invariant: a session serves one caller with one certificate, one service port and one destination, as named by its SNI.
 //! The called proxy authorizes each stream separately. A slow stream delays no other: each has its own flow control window,
-//! and the connection window has room for all of them. On a slow link, a stream with much to send is paced.
+//! and the connection window has room for all of them. On a slow link, a stream with much to send is paced. On a path that
+//! loses packets, each stream has a session to itself.
 //!
 //! The decisions are pure functions: session and slot selection, refusals, rapid reset detection, frame scanning,
 //! migration states and the memory budget.
@@ -14,6 +15,7 @@ pub(crate) mod max_age;
 pub(crate) mod memory_budget;
 pub(crate) mod migration;
 mod pacing;
+pub(crate) mod packet_loss;
 pub(crate) mod pool;
 pub(crate) mod proxy_status;
 pub(crate) mod rapid_reset;

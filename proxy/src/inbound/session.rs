@@ -23,6 +23,7 @@ use crate::session::flow_control::WindowSizer;
 use crate::session::frames::FrameScanner;
 use crate::session::memory_budget::{BufferAccount, SessionPermit};
 use crate::session::migration::{MigratableStream, offer_migration};
+use crate::session::packet_loss::EXCLUSIVE_HEADER;
 use crate::session::proxy_status::StreamRefusal;
 use crate::session::rapid_reset::{RapidResetAction, RapidResetGuard};
 use crate::session::recv_buffer::RecvBuffer;
@@ -447,6 +448,7 @@ impl NewStream {
             refuse(&mut respond, StreamRefusal::Request);
             return None;
         }
+        let is_exclusive = request.headers().contains_key(EXCLUSIVE_HEADER);
         let mut inbound = (request.into_body(), RecvBuffer::default());
         // Tell the caller the drain time of this cluster's gateways only in the response to the session's first stream.
         let drain = first.as_ref().and_then(|_| context.current.load().gateway_drain);
@@ -484,7 +486,8 @@ impl NewStream {
         };
         let holder = session.buffer_account(context, &connection);
         let stream = MigratableStream::inbound(
-            Tunnel::inbound(inbound, send, Arc::clone(&session.transport_state), holder),
+            Tunnel::inbound(inbound, send, Arc::clone(&session.transport_state), holder)
+                .exclusive_if(is_exclusive),
             open,
             own,
         );

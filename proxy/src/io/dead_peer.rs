@@ -137,6 +137,25 @@ pub(crate) fn send_queue(socket: BorrowedFd<'_>) -> SendQueue {
     }
 }
 
+/// What a socket has counted since it was opened. The numbers wrap around.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct PacketCounts {
+    /// Sent and received.
+    pub(crate) packets: u32,
+    /// Retransmitted, or received out of order. Linux counts the latter from 5.4 on.
+    pub(crate) lost: u32,
+    pub(crate) min_round_trip: Duration,
+}
+
+/// Asks the kernel for a socket's counters.
+pub(crate) fn packet_counts(socket: BorrowedFd<'_>) -> Option<PacketCounts> {
+    info(socket).map(|info| PacketCounts {
+        packets: info.tcpi_segs_in.wrapping_add(info.tcpi_segs_out),
+        lost: info.tcpi_total_retrans.wrapping_add(info.tcpi_rcv_ooopack),
+        min_round_trip: Duration::from_micros(info.tcpi_min_rtt.into()),
+    })
+}
+
 /// Why a socket is dead.
 #[derive(Debug)]
 pub(crate) enum SocketFault {

@@ -21,7 +21,7 @@ use std::future::pending;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot::Receiver;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How many connections look for the proxy that has the stream. Several gateways can share one address, and only the one that
 /// terminates the session knows its streams.
@@ -54,7 +54,7 @@ async fn migrate(
         Ok(stream) => stream,
         Err(error) => {
             let address = reached.address;
-            tracing::debug!(%address, error = tls::error_text(&error), "cannot migrate a bulk transfer; it stays in its session");
+            tracing::debug!(%address, error = tls::error_text(&error), "cannot migrate a stream; it stays in its session");
             return;
         }
     };
@@ -100,7 +100,13 @@ async fn connect_to_stream_owner(
             send(&mut stream, &ticket.token.to_be_bytes()).await?;
             stream.read_u8().await
         };
-        if timeout(HANDSHAKE_TIMEOUT, exchange).await?? == MIGRATION_READY {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let reply = timeout_at(deadline, exchange).await??;
+        // Nothing polls this future while its connection is idle in an HTTP pool. The called proxy may have stopped waiting.
+        if Instant::now() > deadline {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        if reply == MIGRATION_READY {
             return Ok(stream);
         }
     }

@@ -266,7 +266,7 @@ pub(super) async fn connect(
     }
     let address = reached.address;
     let broken = |source| DialError::Handshake { address, source };
-    let begun = timeout(HANDSHAKE_TIMEOUT, pool::handshake(stream, reached.clone(), began)).await;
+    let begun = timeout(HANDSHAKE_TIMEOUT, pool::handshake(stream, reached.clone(), began, &dial.pool)).await;
     let begun = begun.map_err(|_| broken(io::ErrorKind::TimedOut.into()))?;
     let (session, driven) = begun.map_err(|error| broken(io::Error::other(error)))?;
     // Open the first stream before starting the task that drives the HTTP/2 session, because the peer may send GOAWAY at

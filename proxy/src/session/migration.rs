@@ -1,5 +1,6 @@
 //! Stream migration. A client connection starts as a stream of a session, and migrates to a dedicated connection once it is
-//! a bulk transfer. Otherwise each packet that it loses would delay all other streams.
+//! a bulk transfer. Otherwise each packet that it loses would delay all other streams. The streams of a shared
+//! session also migrate when its path turns out to be [lossy](super::packet_loss).
 //!
 //! The response that accepts the stream carries a ticket: the endpoint's id and a secret token. The caller opens a
 //! connection to that endpoint, using the ALPN protocol `ALPN_CONTINUE`, and sends the token. The called proxy answers
@@ -60,7 +61,7 @@ pub(crate) struct PendingMigration<S> {
     _token: Option<MigrationTokenGuard>,
 }
 
-/// A bulk transfer's request for a dedicated connection.
+/// A stream's request for a dedicated connection.
 #[derive(Debug)]
 pub(crate) struct MigrationRequest<S> {
     /// Identifies the stream to the called proxy.
@@ -75,7 +76,7 @@ pub(crate) struct MigrationRequest<S> {
 enum MigrationState<S> {
     /// The stream will not migrate.
     Disabled,
-    /// The stream will request a dedicated connection if it becomes a bulk transfer.
+    /// The stream will request a dedicated connection if it should leave its session.
     MayRequest(oneshot::Sender<Box<MigrationRequest<S>>>),
     /// The migration is pending: the stream may still receive a dedicated connection to move to.
     Pending(PendingMigration<S>),
@@ -154,12 +155,20 @@ impl<S: PeerStream> MigratableStream<S> {
         self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| stream.poll_accepted(cx))
     }
 
-    /// Requests a dedicated connection, once, if the stream has become a bulk transfer. Called after I/O.
-    fn request_if_bulk(&mut self) {
+    /// Requests a dedicated connection, once, if the stream should leave its session. Called after I/O.
+    fn request_if_due(&mut self) {
         if !matches!(self.migration, MigrationState::MayRequest(_)) {
             return;
         }
-        let Some(stream) = self.stream.as_mut().filter(|stream| stream.is_bulk()) else { return };
+        // The called proxy moves a small stream only when the trailer arrives, which a closed direction cannot send.
+        let is_open = self.write_path == DirectionPath::Stream;
+        let is_due = |stream: &&mut Tunnel| {
+            stream.is_bulk()
+                || is_open
+                    && stream.session().is_some_and(ClientSession::is_shared_despite_loss)
+                    && stream.is_accepted()
+        };
+        let Some(stream) = self.stream.as_mut().filter(is_due) else { return };
         let MigrationState::MayRequest(sender) =
             std::mem::replace(&mut self.migration, MigrationState::Disabled)
         else {
@@ -175,8 +184,9 @@ impl<S: PeerStream> MigratableStream<S> {
     /// Switches to the dedicated connection, if it has arrived.
     fn poll_migration(&mut self, cx: &mut Context<'_>) {
         let MigrationState::Pending(pending) = &mut self.migration else { return };
-        // Only bulk transfers migrate, so skip the poll for all other streams.
-        if self.read_path != DirectionPath::Dedicated && !self.stream.as_ref().is_some_and(Tunnel::is_bulk) {
+        // Every inbound stream has a pending migration, and few migrate. So a small one is not polled before its trailer.
+        let is_likely = |stream: &Tunnel| stream.is_bulk() || stream.session().is_some();
+        if self.read_path != DirectionPath::Dedicated && !self.stream.as_ref().is_some_and(is_likely) {
             return;
         }
         let Poll::Ready(received) = Pin::new(&mut pending.dedicated).poll(cx) else { return };
@@ -313,7 +323,7 @@ impl<S: PeerStream> AsyncBufRead for MigratableStream<S> {
             (DirectionPath::Dedicated, _, Some(dedicated)) => Pin::new(&mut *dedicated.stream).consume(n),
             _ => {}
         }
-        this.request_if_bulk();
+        this.request_if_due();
     }
 }
 
@@ -322,7 +332,7 @@ impl<S: PeerStream> AsyncWrite for MigratableStream<S> {
         let this = self.get_mut();
         this.poll_migration(cx);
         let n = ready!(Pin::new(this.writer()?).poll_write(cx, bytes))?;
-        this.request_if_bulk();
+        this.request_if_due();
         Poll::Ready(Ok(n))
     }
 

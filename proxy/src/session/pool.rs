@@ -7,6 +7,7 @@ use super::flow_control::WindowSizer;
 use super::frames::FrameScanner;
 use super::max_age::GatewaySessionAge;
 use super::memory_budget::BufferAccount;
+use super::packet_loss::{EXCLUSIVE_HEADER, PathLoss};
 use super::request_endpoint::RequestEndpoint;
 use super::selection::{PoolRules, SessionChoice, SessionLoad, choose, is_expired, update_latency};
 use super::slots::{self, SlotDecision, SlotSession, SlotState};
@@ -24,7 +25,7 @@ use crate::tls::server::MultiplexMode;
 use bytes::Bytes;
 use h2::client::{Connection, SendRequest};
 use h2::ext::Protocol;
-use http::{HeaderMap, Method, Request, Uri, Version};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use rustls::sign::CertifiedKey;
 use sealane_core::identity::SpiffeId;
 use sealane_core::net::sni::EndpointSlot;
@@ -118,6 +119,7 @@ pub(crate) struct ClientSession {
     /// When the peer's certificate expires. After that a new handshake is needed.
     peer_cert_expiry: Millis,
     transport: Arc<TransportState>,
+    path_loss: Arc<PathLoss>,
     began: Instant,
     streams: AtomicU32,
     /// The number of streams that are bulk transfers.
@@ -146,6 +148,8 @@ pub(crate) struct PooledSessionDump {
     answers_us: u32,
     /// Whether the session takes no new streams for now, because it carries a bulk transfer.
     has_bulk: bool,
+    /// Whether the path loses packets, so that the session takes one stream at a time.
+    is_lossy: bool,
 }
 
 /// Starts HTTP/2 on a TLS connection. The session's age counts from `began`, the dial time, because a gateway on the path
@@ -157,10 +161,12 @@ pub(crate) async fn handshake(
     stream: ClientStream,
     reached: RemotePeer,
     began: Instant,
+    pool: &SessionPool,
 ) -> Result<(Arc<ClientSession>, Connection<SessionTransport<ClientStream>, Bytes>), h2::Error> {
     let state = Arc::<TransportState>::default();
     let peer_cert_expiry = tls::client::peer_cert_expiry(&stream);
-    let transport = SessionTransport::new(stream, FrameScanner::default(), Arc::clone(&state));
+    let transport = SessionTransport::new(stream, FrameScanner::default(), Arc::clone(&state))
+        .with_path_loss(Arc::clone(&pool.path_loss));
     let (requests, connection) = super::client().handshake(transport).await?;
     let peer = reached.peer.as_ref().map(ToString::to_string).unwrap_or_default();
     let session = ClientSession {
@@ -169,6 +175,7 @@ pub(crate) async fn handshake(
         peer: peer.into(),
         peer_cert_expiry,
         transport: state,
+        path_loss: Arc::clone(&pool.path_loss),
         began,
         streams: AtomicU32::new(0),
         bulk: AtomicU32::new(0),
@@ -200,12 +207,18 @@ impl ClientSession {
     /// has sent GOAWAY: a proxy on the path may then stop at any time.
     pub(crate) fn takes_requests(&self, max_age: Duration) -> bool {
         !is_expired(self.began.elapsed(), max_age)
+            && !self.is_shared_despite_loss()
             && clock::now() <= self.peer_cert_expiry
             && !self.is_retired.load(Ordering::Relaxed)
             && !matches!(
                 self.requests.clone().poll_ready(&mut Context::from_waker(Waker::noop())),
                 Poll::Ready(Err(_))
             )
+    }
+
+    /// Whether several streams share the session on a path that has turned out to be lossy. They should leave it.
+    pub(super) fn is_shared_despite_loss(&self) -> bool {
+        self.path_loss.is_lossy() && self.streams.load(Ordering::Relaxed) > 1
     }
 
     /// How long the peer takes to accept a stream: about one round trip.
@@ -238,7 +251,7 @@ impl ClientSession {
     fn load(&self) -> SessionLoad {
         SessionLoad {
             streams: self.streams.load(Ordering::Relaxed),
-            max_streams: self.max_streams.load(Ordering::Relaxed),
+            max_streams: if self.path_loss.is_lossy() { 1 } else { self.max_streams.load(Ordering::Relaxed) },
             age: self.began.elapsed(),
             latency_us: self.latency_us.load(Ordering::Relaxed),
             is_confirmed: self.is_confirmed.load(Ordering::Relaxed),
@@ -281,10 +294,11 @@ impl StreamPermit {
     /// # Errors
     /// Fails if the session has closed or accepts no more streams.
     pub(crate) fn open(self, account: BufferAccount) -> Result<Tunnel, h2::Error> {
-        let sent = self.session.requests.clone().send_request(tunnel_request(), false);
+        let is_exclusive = self.session.path_loss.is_lossy();
+        let sent = self.session.requests.clone().send_request(tunnel_request(is_exclusive), false);
         let sent = sent.inspect_err(|_| self.session.is_retired.store(true, Ordering::Relaxed))?;
         let state = Arc::clone(&self.session.transport);
-        Ok(Tunnel::outbound(sent, self, state, account))
+        Ok(Tunnel::outbound(sent, self, state, account).exclusive_if(is_exclusive))
     }
 
     /// The timeout for the stream's response. It is longer for a session's first stream, which the called proxy keeps
@@ -349,12 +363,15 @@ impl Drop for StreamPermit {
 }
 
 /// The request for a tunnel to the application named by the session's SNI: an extended CONNECT (RFC 8441).
-fn tunnel_request() -> Request<()> {
+fn tunnel_request(is_exclusive: bool) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::CONNECT;
     *request.uri_mut() = Uri::from_static("https://sealane/");
     *request.version_mut() = Version::HTTP_2;
     request.extensions_mut().insert(Protocol::from_static(TUNNEL_PROTOCOL));
+    if is_exclusive {
+        request.headers_mut().insert(EXCLUSIVE_HEADER, HeaderValue::from_static("1"));
+    }
     request
 }
 
@@ -378,6 +395,7 @@ pub(crate) struct SessionPool {
     plain_until: AtomicU64,
     /// How long sessions through a gateway accept new streams.
     pub(crate) max_age: GatewaySessionAge,
+    pub(crate) path_loss: Arc<PathLoss>,
     /// The usage of each gateway slot (a number in the SNI that selects an endpoint), by source pod and slot number. Lock it
     /// after `entries`.
     slots: Mutex<SlotTable>,
@@ -555,7 +573,8 @@ impl SessionPool {
         let own: Vec<&Arc<ClientSession>> = own.map(|entry| &entry.session).collect();
         let may_wait = reuse == ReusePolicy::OrWait
             && !rules.max_age.is_zero()
-            && !self.is_single.load(Ordering::Relaxed);
+            && !self.is_single.load(Ordering::Relaxed)
+            && !self.path_loss.is_lossy();
         let Some(endpoints) = rules.endpoints else {
             let load: Vec<SessionLoad> = own.iter().map(|session| session.load()).collect();
             let is_opening = self.is_opening.load(Ordering::Relaxed);
@@ -636,7 +655,14 @@ impl SessionPool {
             let SessionLoad { streams, age, latency_us, has_bulk, .. } = entry.session.load();
             let slot = entry.session.reached.slot.map(|slot| slot.to_string());
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            PooledSessionDump { streams, age_ms, slot, answers_us: latency_us, has_bulk }
+            PooledSessionDump {
+                streams,
+                age_ms,
+                slot,
+                answers_us: latency_us,
+                has_bulk,
+                is_lossy: self.path_loss.is_lossy(),
+            }
         };
         self.entries().iter().map(dump).collect()
     }

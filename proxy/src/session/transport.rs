@@ -8,6 +8,7 @@
 
 use super::frames::FrameScanner;
 use super::pacing::Pacer;
+use super::packet_loss::{LossSampler, PathLoss};
 use super::write_batch::WriteBatch;
 use crate::io::dead_peer::DeadPeerDetector;
 use crate::io::poll_on_wake::poll_on_wake;
@@ -78,8 +79,8 @@ impl TransportState {
         self.aborted_streams.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    fn record_recv(&self) {
-        self.last_recv_ms.store(now_ms(), Ordering::Relaxed);
+    fn record_recv(&self, now_ms: u64) {
+        self.last_recv_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// The alert with which the peer ended the session, as a rustls error.
@@ -108,6 +109,8 @@ pub(crate) struct SessionTransport<S> {
     is_reading: bool,
     state: Arc<TransportState>,
     dead_peer: Pin<Box<DeadPeerDetector>>,
+    /// Only the caller watches for packet loss.
+    loss: Option<LossSampler>,
     /// Bytes written so far, for dead peer detection. Pings are left out, so that a short outage does not end an idle
     /// session.
     written: u64,
@@ -130,7 +133,7 @@ impl<S: PeerStream> SessionTransport<S> {
             // Ignore a failure to enlarge the receive buffer: the kernel's autotuning still grows it.
             let _ = grow_recv_buffer(&socket, MIN_RECV_BUFFER_SIZE);
         }
-        state.record_recv();
+        state.record_recv(now_ms());
         let dead_peer = Box::pin(DeadPeerDetector::new());
         SessionTransport {
             stream,
@@ -139,6 +142,7 @@ impl<S: PeerStream> SessionTransport<S> {
             is_reading: false,
             state,
             dead_peer,
+            loss: None,
             written: 0,
             bytes_in_turn: 0,
             frames,
@@ -146,6 +150,11 @@ impl<S: PeerStream> SessionTransport<S> {
             yielding: None,
             close_timer: None,
         }
+    }
+
+    /// Makes the transport report its packet loss.
+    pub(super) fn with_path_loss(self, path: Arc<PathLoss>) -> Self {
+        SessionTransport { loss: Some(LossSampler::new(path)), ..self }
     }
 
     /// Yields until the stream tasks woken since the last yield have run. h2 may poll again before this task has yielded.
@@ -226,7 +235,11 @@ impl<S: PeerStream> AsyncRead for SessionTransport<S> {
                 Pin::new(&mut this.stream).consume(read);
                 this.bytes_in_turn += read;
                 this.is_reading = false;
-                this.state.record_recv();
+                let now_ms = now_ms();
+                this.state.record_recv(now_ms);
+                if let Some(loss) = &mut this.loss {
+                    loss.sample(this.stream.descriptor(), now_ms);
+                }
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(error)) => {

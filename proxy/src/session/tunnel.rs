@@ -51,7 +51,8 @@ pub(crate) struct Tunnel {
     permit: Option<StreamPermit>,
     /// The bytes sent and received so far.
     transferred: (u64, u64),
-    pacing: StreamPacing,
+    /// `None` if the stream has its session to itself.
+    pacing: Option<StreamPacing>,
     /// The ticket with which the stream can migrate from its session to a dedicated connection.
     ticket: Option<Box<MigrationTicket>>,
     /// Whether the peer ended this stream with the migration trailer, and sends its further data on the dedicated
@@ -132,10 +133,16 @@ impl Tunnel {
             account,
             permit: stream_permit,
             transferred: (0, 0),
-            pacing: StreamPacing::default(),
+            pacing: Some(StreamPacing::default()),
             ticket: None,
             is_continued: false,
         }
+    }
+
+    /// Turns pacing off for a stream that has its session to itself.
+    pub(crate) fn exclusive_if(mut self, is_exclusive: bool) -> Self {
+        self.pacing.take_if(|_| is_exclusive);
+        self
     }
 
     /// Whether the stream has become a bulk transfer.
@@ -410,7 +417,8 @@ impl AsyncWrite for Tunnel {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        let Poll::Ready(share) = this.pacing.poll_room(&this.transport.pacer, cx) else {
+        let room = |pacing: &mut StreamPacing| pacing.poll_room(&this.transport.pacer, cx);
+        let Poll::Ready(share) = this.pacing.as_mut().map_or(Poll::Ready(usize::MAX), room) else {
             return this.poll_broken(cx).map(Err);
         };
         let bytes = &bytes[..bytes.len().min(share)];
@@ -426,7 +434,7 @@ impl AsyncWrite for Tunnel {
         let n = room.min(bytes.len());
         match this.send.send_data(Bytes::copy_from_slice(&bytes[..n]), false) {
             Ok(()) => {
-                this.pacing.sent(n);
+                this.pacing.iter_mut().for_each(|pacing| pacing.sent(n));
                 this.count_bytes(n, 0);
                 Poll::Ready(Ok(n))
             }

@@ -40,11 +40,14 @@ fn outbound_session_counts(proxy: &TestProxy) -> (i64, i64) {
     proxy.context.metrics.sessions.open(TrafficDirection::Outbound)
 }
 
+fn caller_pool(chain: &ProxyChain) -> Arc<crate::session::pool::SessionPool> {
+    let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
+    Arc::clone(&outbound.ports[&80].choices[0].dial.as_ref().unwrap().pool)
+}
+
 /// The sessions in the caller's pool.
 fn pooled_sessions(chain: &ProxyChain) -> Vec<serde_json::Value> {
-    let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
-    let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
-    dial.pool.dump().iter().map(|entry| serde_json::to_value(entry).unwrap()).collect()
+    caller_pool(chain).dump().iter().map(|entry| serde_json::to_value(entry).unwrap()).collect()
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tests of migrating bulk transfers from their multiplexed session to a dedicated connection.
 
 use super::*;
+use crate::io::dead_peer::PacketCounts;
 use crate::session::migration::ticket::MigrationTicket;
 use crate::session::migration::{MIGRATION_GO, MIGRATION_READY, MIGRATION_UNKNOWN};
 use tokio::sync::Semaphore;
@@ -63,6 +64,39 @@ async fn bulk_transfer_in_either_direction_migrates_and_arrives_intact() {
         let few = "x".len() + "and back".len() + "and on".len();
         assert_eq!(sum, (7 * MIB + few) as u64, "one connection on record has all");
     }
+}
+
+/// Tells the caller's pool of losses that loopback does not have.
+fn make_lossy(chain: &ProxyChain) {
+    let lost = PacketCounts { packets: 1, lost: 1, min_round_trip: Duration::from_millis(80) };
+    let path = &caller_pool(chain).path_loss;
+    (0..10).for_each(|_| path.record(PacketCounts::default(), lost));
+}
+
+#[tokio::test]
+async fn on_a_lossy_path_open_streams_migrate_and_new_ones_share_no_session() {
+    let (listener, app) = listener().await;
+    let chain = chain(app).await;
+    let (mut client, mut server) = connected(&chain, &listener).await;
+    carry(&mut server, &mut client, b"accepted").await;
+    let _idle = connected(&chain, &listener).await;
+    assert_eq!(outbound_session_counts(&chain.client), (1, 2));
+
+    make_lossy(&chain);
+    carry(&mut client, &mut server, b"there").await;
+    wait_migrated(&chain).await;
+    carry(&mut server, &mut client, b"and back").await;
+    eventually("the stream has left", || outbound_session_counts(&chain.client) == (1, 1)).await;
+
+    let (mut client, mut server) = connected(&chain, &listener).await;
+    carry(&mut server, &mut client, b"accepted").await;
+    assert_eq!(outbound_session_counts(&chain.client), (2, 2));
+    ends(&mut client, &mut server).await;
+    ends(&mut server, &mut client).await;
+    eventually("the session is free", || outbound_session_counts(&chain.client) == (2, 1)).await;
+    let _next = connected(&chain, &listener).await;
+    assert_eq!(outbound_session_counts(&chain.client), (2, 2), "a free session saves the handshake");
+    assert_eq!(migration_counts(&chain), [1, 1]);
 }
 
 #[tokio::test]
