@@ -138,6 +138,7 @@ impl Attempt {
             is_rejected: !is_failure && self.observation.is_client_error,
             key: self.key,
             began: self.began,
+            duration_ms: now.saturating_sub(self.began_ms),
             now,
         };
         if self.is_standby {

@@ -35,6 +35,8 @@ pub(crate) struct Ejection {
     /// The evidence of a recovery. It is above 0 during the slow start.
     score: f64,
     slow_start_ms: u64,
+    /// How long the last failure took. The slow start waits that long, because requests that hang end after those that succeed.
+    failure_delay_ms: u64,
     /// Whether rejections count as failures.
     pub(crate) counts_rejections: bool,
     /// When the slow start begins without a probe, because advice has expired or tells of a recovery.
@@ -52,6 +54,7 @@ impl Ejection {
             last_probe: None,
             score: 0.0,
             slow_start_ms: now,
+            failure_delay_ms: 0,
             counts_rejections: false,
             expires_ms: None,
         }
@@ -79,7 +82,7 @@ impl Ejection {
     }
 
     fn slow_start_progress(&self, now: u64) -> f64 {
-        now.saturating_sub(self.slow_start_ms) as f64 / SLOW_START_PERIOD_MS
+        now.saturating_sub(self.slow_start_ms + self.failure_delay_ms) as f64 / SLOW_START_PERIOD_MS
     }
 
     /// The part of its normal traffic that the pod or locality gets.
@@ -112,6 +115,9 @@ impl Ejection {
 
     /// Returns whether the ejection is over.
     pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats) -> bool {
+        if sample.is_failure {
+            self.failure_delay_ms = sample.duration_ms.min(MAX_BACKOFF_MS);
+        }
         if sample.began < self.since {
             return false;
         }

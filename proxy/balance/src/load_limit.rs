@@ -19,7 +19,7 @@ const MIN_LIMIT: f64 = 0.05;
 const MIN_RATIO: f64 = 0.1;
 const MAX_RATIO: f64 = 2.0;
 /// A limit ends after this long without slowness, if it has grown above one.
-const LIMIT_TTL_MS: u64 = 6_000;
+const LIMIT_TTL_MS: u64 = 20_000;
 const STANDBY_LIMIT_TTL_MS: u64 = 300_000;
 /// A request counts against the limit for at most this long, so that long polls and streams cannot use it up.
 const REQUEST_TTL_MS: u64 = 6_000;
@@ -32,9 +32,9 @@ const INITIAL_TTL_MS: u64 = 3_000;
 const FIRST_EXCESS_SHARE: f64 = 0.1;
 /// The bounds of the exponent, which is called the score.
 const MIN_SCORE: f64 = -10.0;
-const MAX_SCORE: f64 = 6.0;
+const MAX_SCORE: f64 = 12.0;
 /// A negative score loses one point in this time.
-const SCORE_PERIOD_MS: f64 = 25_000.0;
+const SCORE_PERIOD_MS: f64 = 60_000.0;
 /// Another locality is faster if its latency is this many times lower.
 const FASTER_FACTOR: f64 = 1.5;
 /// The number of responses over which that latency is averaged.

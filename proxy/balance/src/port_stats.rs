@@ -72,6 +72,7 @@ pub(crate) struct Sample {
     pub(crate) key: Option<u64>,
     /// The value of [`PortStats::sequence`] when the attempt began.
     pub(crate) began: u64,
+    pub(crate) duration_ms: u64,
     pub(crate) now: u64,
 }
 

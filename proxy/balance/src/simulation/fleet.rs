@@ -168,6 +168,20 @@ fn swings(history: &History, scenario: &Scenario, from_ms: u64) -> usize {
 }
 
 #[test]
+fn a_cluster_whose_requests_hang_in_part_stays_ejected() {
+    check(
+        |scenario, random| {
+            (scenario.duration_ms, scenario.timeout_ms) = (DURATION_MS, 10_000);
+            (scenario.places[0].pods, scenario.callers[0].load) = (3, Load::Poisson(40));
+            scenario.add_fault(0, 3, Effect::Fails(FailureKind::Hang, 0.33));
+            let swings = swings(&scenario.run(random), scenario, 120_000);
+            ensure(swings <= 3, format!("{swings} swings in three minutes"))
+        },
+        &[],
+    );
+}
+
+#[test]
 fn shares_are_stable_in_steady_conditions() {
     check(
         |scenario, random| {
