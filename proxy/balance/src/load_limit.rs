@@ -18,6 +18,10 @@ const MIN_LIMIT: f64 = 0.05;
 /// A response moves the limit towards its concurrency times the target over its latency. That ratio has these bounds.
 const MIN_RATIO: f64 = 0.1;
 const MAX_RATIO: f64 = 2.0;
+/// The callers of a standby share its queue, and would all overshoot together. So once it has been slow, its limit grows by at most
+/// this much for each round of requests, and a response lowers it to no less than this share.
+const STANDBY_INCREASE: f64 = 0.1;
+const STANDBY_DECREASE: f64 = 0.9;
 /// A limit ends after this long without slowness, if it has grown above one.
 const LIMIT_TTL_MS: u64 = 20_000;
 const STANDBY_LIMIT_TTL_MS: u64 = 300_000;
@@ -168,7 +172,11 @@ impl LoadLimit {
             limit.last_slow_ms = now;
         }
         let Some(concurrency) = concurrency else { return };
-        let next = (limit.concurrency * f64::from(concurrency) * ratio).sqrt();
+        let mut next = (limit.concurrency * f64::from(concurrency) * ratio).sqrt();
+        if sample.is_standby && limit.initial_ms.is_none() {
+            let increase = STANDBY_INCREASE / limit.concurrency.max(1.0);
+            next = next.clamp(STANDBY_DECREASE * limit.concurrency, limit.concurrency + increase);
+        }
         if is_slow && ratio < 1.0 {
             limit.concurrency = next.min(limit.concurrency).max(MIN_LIMIT);
         } else if ratio > 1.0 {
