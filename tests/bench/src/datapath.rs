@@ -37,7 +37,7 @@ use anyhow::{Context, Result, bail, ensure};
 use baseline::BaselinePrograms;
 use envoy::EnvoyProduct;
 use envoy::config::EnvoyProtocol;
-use haproxy::HaproxyProduct;
+use haproxy::{HaproxyChain, HaproxyProduct, HttpReuse};
 use load::{LoadResult, LoadTarget};
 use sealane_demo::harness::LocalLab;
 use sealane_runtime::process::raise_descriptor_limit;
@@ -81,7 +81,7 @@ pub(crate) struct DatapathArgs {
     /// or a `sealane-proxy`. The load `access` compares HTTP without a policy.
     #[arg(long, value_name = "FILE", conflicts_with = "clusters", required_if_eq("beside", "baseline"))]
     baseline: Option<PathBuf>,
-    /// The number of worker threads of Sealane's proxies. The other products have one.
+    /// The number of worker threads of each proxy, in all products.
     #[arg(long, default_value_t = 1, conflicts_with = "clusters", value_parser = clap::value_parser!(u16).range(1..=256))]
     workers: u16,
     /// Measure between pods of the two Kubernetes clusters that `clusters up 2 --networks` started, instead of on loopback
@@ -144,6 +144,8 @@ pub(crate) enum Contender {
     EnvoyHttp2,
     /// HAProxy as an HTTP/1.1 proxy.
     Haproxy,
+    /// The same with `http-reuse safe`, which never sends a client connection's first request on a pooled connection.
+    HaproxySafe,
     /// The program of --baseline, forwarding opaque TCP.
     Baseline,
     /// Sealane's proxies, forwarding opaque TCP.
@@ -158,8 +160,13 @@ pub(crate) enum Contender {
 }
 
 /// The products that Sealane is compared with.
-const PEERS: [Contender; 4] =
-    [Contender::Envoy, Contender::EnvoyHttp1, Contender::EnvoyHttp2, Contender::Haproxy];
+const PEERS: [Contender; 5] = [
+    Contender::Envoy,
+    Contender::EnvoyHttp1,
+    Contender::EnvoyHttp2,
+    Contender::Haproxy,
+    Contender::HaproxySafe,
+];
 
 impl Contender {
     /// Whether this proxy can carry a benchmark load. HTTP proxies cannot carry the bulk upload and download, which are not
@@ -177,6 +184,7 @@ impl Contender {
             Contender::EnvoyHttp1 => "Envoy HTTP/1.1",
             Contender::EnvoyHttp2 => "Envoy HTTP/2",
             Contender::Haproxy => "HAProxy",
+            Contender::HaproxySafe => "HAProxy, safe reuse",
             Contender::Baseline => "baseline",
             Contender::Sealane => "Sealane",
             Contender::SealaneHttp => "Sealane HTTP",
@@ -191,6 +199,7 @@ struct ProxyPrograms {
     proxy: PathBuf,
     envoy: PathBuf,
     haproxy: HaproxyProduct,
+    workers: u16,
     baseline: Option<BaselinePrograms>,
 }
 
@@ -291,6 +300,7 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
         proxy,
         envoy: sealane_tests::third_party::envoy::fetch().await?,
         haproxy: HaproxyProduct::fetch()?,
+        workers: args.workers,
     };
     let network = namespace::enter_if_possible();
     raise_descriptor_limit()?;
@@ -359,7 +369,11 @@ impl ProxyPrograms {
     }
 
     fn envoy(&self, protocol: EnvoyProtocol) -> EnvoyProduct<'_> {
-        EnvoyProduct { binary: &self.envoy, protocol }
+        EnvoyProduct { binary: &self.envoy, protocol, workers: self.workers }
+    }
+
+    fn haproxy(&self, reuse: HttpReuse) -> HaproxyChain<'_> {
+        HaproxyChain { product: &self.haproxy, reuse, workers: self.workers }
     }
 }
 

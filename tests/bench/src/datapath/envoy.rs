@@ -15,6 +15,7 @@ pub(crate) struct EnvoyProduct<'a> {
     pub(crate) binary: &'a Path,
     /// The protocol between the sidecars.
     pub(crate) protocol: EnvoyProtocol,
+    pub(crate) workers: u16,
 }
 
 impl PeerProduct for EnvoyProduct<'_> {
@@ -46,13 +47,14 @@ impl PeerProduct for EnvoyProduct<'_> {
     }
 
     fn command(&self, configuration: &Path) -> Vec<String> {
-        command(self.binary, configuration)
+        command(self.binary, configuration, self.workers)
     }
 }
 
-/// The command that starts Envoy with one worker thread.
-pub(crate) fn command(binary: &Path, configuration: &Path) -> Vec<String> {
-    let (binary, file) = (binary.to_string_lossy(), configuration.to_string_lossy());
-    let args = [&binary, "-c", &file, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"];
+/// The command that starts Envoy with this many worker threads.
+pub(crate) fn command(binary: &Path, configuration: &Path, workers: u16) -> Vec<String> {
+    let (binary, file, workers) =
+        (binary.to_string_lossy(), configuration.to_string_lossy(), workers.to_string());
+    let args = [&binary, "-c", &file, "--concurrency", &workers, "--disable-hot-restart", "-l", "warning"];
     args.map(String::from).into()
 }

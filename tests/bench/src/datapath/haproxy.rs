@@ -1,4 +1,4 @@
-//! HAProxy as a [`PeerProduct`]. Its sidecars proxy HTTP/1.1 and reuse all connections, and its gateway splices. It cannot check
+//! HAProxy as a [`PeerProduct`]. Its sidecars proxy HTTP/1.1 and reuse connections, and its gateway splices. It cannot check
 //! SPIFFE IDs, so it checks the root and the server name.
 
 use super::identities::{CALLED, CALLER, ROOT_CERT_FILE, SERVER_NAME};
@@ -7,11 +7,9 @@ use anyhow::Result;
 use sealane_tests::third_party::debian::{self, DebianProgram};
 use std::path::Path;
 
-/// The configuration that all HAProxy hops share: one thread, and the same TLS settings as the other products. Idle
+/// The configuration that all HAProxy hops share, from its `global` section on: the same TLS settings as the other products. Idle
 /// connections stay open, as with the other products.
-const COMMON: &str = "\
-global
-  nbthread 1
+const COMMON: &str = "
   maxconn 4000
   ssl-default-bind-options ssl-min-ver TLSv1.3 no-tls-tickets
   ssl-default-server-options ssl-min-ver TLSv1.3 no-tls-tickets
@@ -41,15 +39,39 @@ impl HaproxyProduct {
         let program = debian::with_libraries("haproxy", "haproxy", "usr/sbin/haproxy")?;
         Ok(HaproxyProduct { name: format!("HAProxy {}", peer::version(&program)?), program })
     }
+
+    /// The command that starts HAProxy with a configuration file.
+    pub(crate) fn command(&self, configuration: &Path) -> Vec<String> {
+        peer::command_line(&self.program, &["-db", "-f", &configuration.to_string_lossy()])
+    }
 }
 
-impl PeerProduct for HaproxyProduct {
+/// HAProxy's `http-reuse`: which requests may use a pooled connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum HttpReuse {
+    Always,
+    /// All but the first request of a client connection.
+    Safe,
+}
+
+/// HAProxy with the settings of one chain.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HaproxyChain<'a> {
+    pub(crate) product: &'a HaproxyProduct,
+    pub(crate) reuse: HttpReuse,
+    pub(crate) workers: u16,
+}
+
+impl PeerProduct for HaproxyChain<'_> {
     fn name(&self) -> &'static str {
-        "haproxy"
+        match self.reuse {
+            HttpReuse::Always => "haproxy",
+            HttpReuse::Safe => "haproxy-safe",
+        }
     }
 
     fn network(&self) -> u8 {
-        15
+        15 + self.reuse as u8
     }
 
     fn configurations(&self, plan: &ChainAddresses) -> [String; 3] {
@@ -59,7 +81,10 @@ impl PeerProduct for HaproxyProduct {
             format!("ssl verify required crt '{}' ca-file '{}'", own.display(), root.display())
         };
         let (caller, called) = (tls(CALLER.file), tls(CALLED.file));
-        let http = "mode http\n  http-reuse always";
+        let http = match self.reuse {
+            HttpReuse::Always => "mode http\n  http-reuse always",
+            HttpReuse::Safe => "mode http\n  http-reuse safe",
+        };
         [
             format!("{http}\n  bind {entry}\n  server next {gateway} {caller} sni str({SERVER_NAME})"),
             format!(
@@ -69,10 +94,10 @@ impl PeerProduct for HaproxyProduct {
             ),
             format!("{http}\n  bind {inbound} {called}\n  server next {backend}"),
         ]
-        .map(|own| format!("{COMMON}listen hop\n  {own}\n"))
+        .map(|own| format!("global\n  nbthread {}{COMMON}listen hop\n  {own}\n", self.workers))
     }
 
     fn command(&self, configuration: &Path) -> Vec<String> {
-        peer::command_line(&self.program, &["-db", "-f", &configuration.to_string_lossy()])
+        self.product.command(configuration)
     }
 }

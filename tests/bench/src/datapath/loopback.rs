@@ -4,6 +4,7 @@ use super::backend::BenchBackend;
 use super::baseline::BaselinePrograms;
 use super::envoy::config::EnvoyProtocol;
 use super::grpc::GrpcBackend;
+use super::haproxy::HttpReuse;
 use super::hop::HopProcesses;
 use super::load::LoadTarget;
 use super::peer::PeerChain;
@@ -90,7 +91,8 @@ pub(super) async fn repeat(
     let mut peers = Vec::new();
     for contender in PEERS.into_iter().filter(|peer| args.includes_peer(*peer)) {
         let chain = match contender {
-            Contender::Haproxy => PeerChain::start(lab, &programs.haproxy, at).await?,
+            Contender::Haproxy => PeerChain::start(lab, &programs.haproxy(HttpReuse::Always), at).await?,
+            Contender::HaproxySafe => PeerChain::start(lab, &programs.haproxy(HttpReuse::Safe), at).await?,
             Contender::EnvoyHttp1 => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Http1), at).await?,
             Contender::EnvoyHttp2 => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Http2), at).await?,
             _ => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Tcp), at).await?,

@@ -12,12 +12,13 @@ use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
 use sealane_tests::third_party::envoy;
 
-const CONTENDERS: [Contender; 9] = [
+const CONTENDERS: [Contender; 10] = [
     Contender::Direct,
     Contender::Envoy,
     Contender::EnvoyHttp1,
     Contender::EnvoyHttp2,
     Contender::Haproxy,
+    Contender::HaproxySafe,
     Contender::Baseline,
     Contender::Sealane,
     Contender::SealaneHttp,
@@ -88,7 +89,7 @@ fn notes(args: &DatapathArgs, haproxy: &str, network: String) -> Vec<String> {
         network,
         format!(
             "{} with tcp_proxy or http_connection_manager in its sidecars, and {haproxy} with mode http and http-reuse \
-             always. Worker threads: {} in Sealane's proxies, 1 in the others. No gateway decrypts. All: TLS 1.3, P-256 \
+             always or safe. Worker threads: {} in each proxy. No gateway decrypts. All: TLS 1.3, P-256 \
              certificates, AES-128-GCM, no resumption.",
             envoy::name(),
             args.workers
@@ -156,13 +157,14 @@ const MEASURES: [(ComparedMetric, &str); 14] = [
 ];
 
 /// The performance goals for HTTP on loopback.
-const HTTP_GOALS: [(ComparedMetric, Contender, &str); 7] = [
-    (ComparedMetric::Cost(LoadKind::Requests), Contender::Haproxy, "at most 0.45"),
+const HTTP_GOALS: [(ComparedMetric, Contender, &str); 8] = [
+    (ComparedMetric::Cost(LoadKind::Requests), Contender::Haproxy, "at most 0.30"),
     (ComparedMetric::Cost(LoadKind::Requests), Contender::EnvoyHttp1, "at most 0.25"),
     (ComparedMetric::Cost(LoadKind::Paced), Contender::Haproxy, "at most 0.9"),
     (ComparedMetric::Added(0.5), Contender::Haproxy, "at most 0.9"),
     (ComparedMetric::Added(0.99), Contender::Haproxy, "at most 0.9"),
     (ComparedMetric::Rate(LoadKind::Connects), Contender::Haproxy, "at least 1.2"),
+    (ComparedMetric::Rate(LoadKind::Posts), Contender::HaproxySafe, "at least 1.1"),
     (ComparedMetric::Cost(LoadKind::Grpc), Contender::EnvoyHttp2, "at most 0.30"),
 ];
 

@@ -124,7 +124,7 @@ pub(super) async fn start(lab: &LocalLab, upstreams: &[Upstream]) -> Result<(Chi
     });
     let file = lab.path().join("envoy.json");
     write_json(&file, &config)?;
-    Ok((peer::start_process(lab, "envoy", command(&binary, &file))?, addresses))
+    Ok((peer::start_process(lab, "envoy", command(&binary, &file, 1))?, addresses))
 }
 
 pub(super) fn print_log_after_failure<T>(envoy: &ChildProcess, rows: &[Result<T>]) {

@@ -26,7 +26,7 @@ impl EnvoyPair {
         inbound_port: u16,
         backend: SocketAddr,
     ) -> Result<Self> {
-        let product = EnvoyProduct { binary, protocol };
+        let product = EnvoyProduct { binary, protocol, workers: 1 };
         let files = lab.directory(product.name())?;
         identities::write(&files)?;
         let entry = lab.socket(product.network(), 1, 18_001);

@@ -5,7 +5,7 @@ use super::setup::{ProxySetup, Route, RouteTable};
 use crate::datapath::envoy;
 use crate::datapath::envoy::config::{self, EnvoyProtocol, TYPES};
 use crate::datapath::haproxy::HaproxyProduct;
-use crate::datapath::peer::{self, PeerProduct};
+use crate::datapath::peer;
 use anyhow::{Context, Result};
 use sealane_demo::harness::{ChildProcess, LocalLab};
 use sealane_tests::third_party;
@@ -86,7 +86,7 @@ impl PeerProgram {
                 )
             }
             PeerProgram::Envoy(binary) => {
-                envoy::command(binary, &write("envoy.json", &envoy_config(entry, setup).to_string())?)
+                envoy::command(binary, &write("envoy.json", &envoy_config(entry, setup).to_string())?, 1)
             }
         });
         peer::start_process(lab, &name, command)
