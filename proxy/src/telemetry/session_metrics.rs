@@ -55,7 +55,7 @@ impl SessionMetrics {
         registry.register("sessions", "Sessions established with other proxies", self.opened.clone());
         registry.register(
             "session_streams_moved",
-            "Bulk transfers migrated from a session to a dedicated connection",
+            "Streams migrated to a dedicated connection, as bulk transfers or because of packet loss",
             self.migrated.clone(),
         );
     }
