@@ -1,5 +1,6 @@
 //! One attempt of a request or a connection at a pod, and how its result adds to the port's health.
 
+use crate::balancer::Pod;
 use crate::health::{PortHealth, Shared, lock};
 use crate::load_limit::LoadLimit;
 use crate::locality::LocalityState;
@@ -31,6 +32,8 @@ pub struct EjectionChanges {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptKind {
     Regular,
+    /// It repeats a recent pick of a very busy port, and nothing of it is recorded.
+    Unsampled,
     /// The pod or its locality is in the slow start after an ejection.
     Recovery,
     PodProbe,
@@ -75,6 +78,41 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// An attempt at one of the usual pods, which is in no trial and under no limit.
+    pub(crate) fn new(health: &Arc<PortHealth>, pod: &Pod, kind: AttemptKind, now: u64) -> Self {
+        Attempt {
+            position: pod.position,
+            flags: AttemptFlags::default(),
+            observation: Observation::default(),
+            health: Arc::clone(health),
+            pod: Arc::clone(&pod.state),
+            locality: Arc::clone(&pod.locality.state),
+            kind,
+            trial: None,
+            excess_of: None,
+            is_standby: false,
+            concurrency: None,
+            key: None,
+            began: 0,
+            began_ms: now,
+            has_failed: false,
+            has_outcome: false,
+        }
+    }
+
+    fn is_sampled(&self) -> bool {
+        self.kind != AttemptKind::Unsampled
+    }
+
+    /// Whether no probe, trial, limit or failover has chosen the pod.
+    pub(crate) fn is_ordinary(&self) -> bool {
+        self.kind == AttemptKind::Regular
+            && !self.is_standby
+            && self.trial.is_none()
+            && self.excess_of.is_none()
+            && self.concurrency.is_none()
+    }
+
     pub(crate) fn is_diverted(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.draw.is_diverted)
     }
@@ -89,7 +127,9 @@ impl Attempt {
         let is_answer =
             self.observation.response == Some(Outcome::Success) && !self.flags.is_refused_by_authorizer;
         // The time of a failure says nothing about the pod's speed, and a fast rejection must not make the pod attractive.
-        if let Some(latency_ms) = latency.filter(|_| is_answer).map(Latency::application_ms) {
+        if let Some(latency_ms) =
+            latency.filter(|_| is_answer && self.is_sampled()).map(Latency::application_ms)
+        {
             let load = &mut lock(&self.pod).load;
             if !self.observation.is_client_error || latency_ms > load.latency_ms(now) {
                 load.record_latency(latency_ms, now);
@@ -104,7 +144,7 @@ impl Attempt {
 
     /// Records how long the attempt has waited, if it ends by a timeout or a cancellation before its response.
     pub fn record_wait(&self, wait: Latency, now: u64) {
-        if self.observation.response.is_none() {
+        if self.observation.response.is_none() && self.is_sampled() {
             lock(&self.pod).load.record_latency(wait.application_ms(), now);
         }
     }
@@ -128,6 +168,9 @@ impl Attempt {
 
     fn record(mut self, outcome: Outcome, consecutive_errors: Option<u32>, now: u64) -> EjectionChanges {
         let mut ejections = EjectionChanges::default();
+        if !self.is_sampled() {
+            return ejections;
+        }
         let (stats, pod) = (&mut *lock(&self.health.stats), &mut *lock(&self.pod));
         stats.sequence += 1;
         self.has_outcome = true;
@@ -223,6 +266,9 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
+        if !self.is_sampled() {
+            return;
+        }
         let mut stats = lock(&self.health.stats);
         stats.in_flight -= 1;
         lock(&self.pod).load.in_flight -= 1;

@@ -4,6 +4,7 @@ use crate::hash::mix;
 use crate::health::{LocalityId, PortHealth, Shared, lock};
 use crate::locality::LocalityState;
 use crate::pod::PodState;
+use crate::sampler::PickSampler;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -32,6 +33,8 @@ pub(crate) struct Pod {
     pub(crate) id: u64,
     /// The position in the list that the balancer was built from.
     pub(crate) position: usize,
+    /// The position in [`Balancer::pods`].
+    pub(crate) rank: u32,
     /// The sum of the weights up to and including this pod, within its priority.
     pub(crate) weight_sum: u64,
     pub(crate) locality: Locality,
@@ -63,6 +66,7 @@ pub(crate) struct Priority {
 pub struct Balancer {
     pub(crate) health: Arc<PortHealth>,
     pub(crate) priorities: Vec<Priority>,
+    pub(crate) sampler: PickSampler,
 }
 
 impl Balancer {
@@ -72,9 +76,10 @@ impl Balancer {
         let (mut pod_states, mut locality_states) = (lock(&health.pods), lock(&health.localities));
         let mut specs: Vec<_> = specs.iter().enumerate().collect();
         specs.sort_by_key(|(_, spec)| (spec.priority, mix(spec.id ^ subset_seed)));
+        let mut ranks = 0..;
         let priorities = specs.chunk_by(|a, b| a.1.priority == b.1.priority).map(|specs| {
             let (mut pods, mut localities, mut weight_sum) = (Vec::new(), BTreeMap::new(), 0);
-            for &(position, spec) in specs {
+            for (&(position, spec), rank) in specs.iter().zip(&mut ranks) {
                 let id = (spec.cluster, spec.zone_group);
                 let locality = localities.entry(id).or_insert_with(|| {
                     let state = Arc::clone(locality_states.entry(id).or_default());
@@ -86,6 +91,7 @@ impl Balancer {
                 pods.push(Pod {
                     id: spec.id,
                     position,
+                    rank,
                     weight_sum,
                     locality: locality.clone(),
                     state: Arc::clone(state),
@@ -96,7 +102,7 @@ impl Balancer {
         let priorities = priorities.collect();
         drop((pod_states, locality_states));
         health.apply_advice(now);
-        Balancer { health: Arc::clone(health), priorities }
+        Balancer { health: Arc::clone(health), priorities, sampler: PickSampler::new() }
     }
 
     pub(crate) fn pods(&self) -> impl Iterator<Item = &Pod> {

@@ -2,6 +2,7 @@
 //!
 //! - `outcome`, `observation`, `attempt`: how an attempt ended, what of that counts, and where it is recorded.
 //! - `balancer`, `picker`, `peak_ewma`, `hash`: the pods of a port by priority; the choice by load or by affinity.
+//! - `sampler`: the picks without a lock, at very high rates.
 //! - `endpoint_health`, `connection_picker`: the connection failures of a route, and the next route after one.
 //! - `health`, `port_stats`, `rate`: what a caller knows about a port.
 //! - `pod`, `failure_run`, `rejection_run`: outlier detection for pods.
@@ -37,6 +38,7 @@ mod port_stats;
 mod rate;
 mod rejection_run;
 pub mod retry;
+mod sampler;
 mod slowness;
 mod standby;
 mod trial;

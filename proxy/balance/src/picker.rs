@@ -9,7 +9,6 @@ use crate::balancer::{Balancer, Locality, Pod, Priority};
 use crate::ejection::Admission;
 use crate::hash::mix;
 use crate::health::lock;
-use crate::observation::{AttemptFlags, Observation};
 use crate::peak_ewma::prefers_second;
 use crate::port_stats::PortStats;
 use crate::trial::TrialDraw;
@@ -65,6 +64,12 @@ impl Default for PickRequest<'_> {
     }
 }
 
+impl PickRequest<'_> {
+    fn is_unconstrained(&self) -> bool {
+        self.key.is_none() && self.session_pod.is_none() && self.tried.is_empty() && self.may_probe
+    }
+}
+
 struct Picker<'a> {
     balancer: &'a Balancer,
     stats: &'a PortStats,
@@ -77,6 +82,12 @@ struct Picker<'a> {
 impl Balancer {
     /// Begins an attempt; `None` if no pod is reachable.
     pub fn pick(&self, request: PickRequest<'_>, now: u64, random: &mut impl Rng) -> Option<Attempt> {
+        if request.is_unconstrained()
+            && let Some(pod) = self.sampler.repeat(now, random).and_then(|rank| self.pods().nth(rank))
+            && (request.is_reachable)(pod.position)
+        {
+            return Some(Attempt::new(&self.health, pod, AttemptKind::Unsampled, now));
+        }
         let mut stats = lock(&self.health.stats);
         let roll = request.key.map_or_else(|| random.random(), |key| mix(!key) as u32);
         let roll = f64::from(roll) / (f64::from(u32::MAX) + 1.0);
@@ -131,25 +142,18 @@ impl<'a> Picker<'a> {
                 draw,
             });
         }
-        let is_standby = !pod.locality.is_in(usual);
-        Some(Attempt {
-            position: pod.position,
-            flags: AttemptFlags::default(),
-            observation: Observation::default(),
-            health: Arc::clone(&self.balancer.health),
-            pod: Arc::clone(&pod.state),
-            locality: Arc::clone(&pod.locality.state),
-            kind: if self.request.may_probe { self.claim(pod) } else { AttemptKind::Regular },
-            trial,
-            excess_of,
-            concurrency: lock(&pod.locality.state).load.begin(is_standby, self.now),
-            is_standby,
-            key: self.request.key,
-            began: self.stats.sequence,
-            began_ms: self.now,
-            has_failed: false,
-            has_outcome: false,
-        })
+        let kind = if self.request.may_probe { self.claim(pod) } else { AttemptKind::Regular };
+        let mut attempt = Attempt::new(&self.balancer.health, pod, kind, self.now);
+        (attempt.trial, attempt.excess_of) = (trial, excess_of);
+        (attempt.key, attempt.began) = (self.request.key, self.stats.sequence);
+        attempt.is_standby = !pod.locality.is_in(usual);
+        let mut locality = lock(&pod.locality.state);
+        attempt.concurrency = locality.load.begin(attempt.is_standby, self.now);
+        if self.request.is_unconstrained() {
+            let is_ordinary = attempt.is_ordinary() && locality.ejection.is_none();
+            self.balancer.sampler.record(is_ordinary.then_some(pod.rank), self.now);
+        }
+        Some(attempt)
     }
 
     /// The localities of the first priority that can be reached. All others are standbys.

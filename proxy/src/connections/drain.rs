@@ -5,7 +5,7 @@
 use crate::io::poll_on_wake::until;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -15,6 +15,8 @@ use tokio_util::task::TaskTracker;
 pub(crate) struct Drain {
     leaving: CancellationToken,
     stop: CancellationToken,
+    /// Whether `stop` is cancelled. Each request asks, and the token would take a lock that all workers share.
+    is_stopped: Arc<AtomicBool>,
     kill: CancellationToken,
     connections: TaskTracker,
     /// The number of connections ever started.
@@ -48,7 +50,7 @@ impl Drain {
 
     /// Begins the drain: no new inbound connections are accepted.
     pub(crate) fn begin(&self) {
-        if !self.stop.is_cancelled() {
+        if !self.is_stopped.swap(true, Ordering::Relaxed) {
             tracing::info!(open = self.connections.len(), "draining");
         }
         self.stop.cancel();
@@ -62,7 +64,7 @@ impl Drain {
 
     /// Whether the drain has begun.
     pub(crate) fn draining(&self) -> bool {
-        self.stop.is_cancelled()
+        self.is_stopped.load(Ordering::Relaxed)
     }
 
     /// Waits until the drain has begun.
