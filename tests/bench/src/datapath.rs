@@ -81,8 +81,8 @@ pub(crate) struct DatapathArgs {
     /// or a `sealane-proxy`. The load `access` compares HTTP without a policy.
     #[arg(long, value_name = "FILE", conflicts_with = "clusters", required_if_eq("beside", "baseline"))]
     baseline: Option<PathBuf>,
-    /// The number of worker threads of each proxy, in all products.
-    #[arg(long, default_value_t = 1, conflicts_with = "clusters", value_parser = clap::value_parser!(u16).range(1..=256))]
+    /// The number of worker threads of each proxy, in all products. A sidecar has two by default.
+    #[arg(long, default_value_t = 2, conflicts_with = "clusters", value_parser = clap::value_parser!(u16).range(1..=256))]
     workers: u16,
     /// Measure between pods of the two Kubernetes clusters that `clusters up 2 --networks` started, instead of on loopback
     /// addresses. DIR is the directory where `clusters` keeps its files, usually /var/lib/sealane-clusters. This needs root.

@@ -1,7 +1,7 @@
 //! The ingress benchmark: one proxy that terminates TLS in front of a plaintext backend. Compares Sealane with HAProxy,
 //! nginx and Envoy, in turns.
 //!
-//! Invariant: all products have one worker thread, and the same certificate, routes, client and backend.
+//! Invariant: all products have the same number of workers, and the same certificate, routes, client and backend.
 
 mod changes;
 mod client;
@@ -57,6 +57,9 @@ pub(crate) struct IngressArgs {
     /// The requests per second during the route changes.
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     rate: u32,
+    /// The number of workers of each product. A Gateway has two by default.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
+    workers: u16,
     /// The `sealane-proxy` binary under test [default: the one beside `sealane`].
     #[arg(long, value_name = "FILE")]
     proxy: Option<PathBuf>,
@@ -99,7 +102,8 @@ fn selected<T: ValueEnum + PartialEq>(option: &[T]) -> Vec<T> {
 
 /// A running proxy, and its results so far.
 struct MeasuredProxy {
-    process: u32,
+    /// The process whose memory counts. In production, the workers of nginx share most of theirs.
+    first_process: u32,
     target: HttpsTarget,
     results: ProxyMeasurements,
 }
@@ -108,17 +112,15 @@ impl MeasuredProxy {
     /// Waits until the proxy serves its routes.
     async fn ready(
         name: &str,
-        process: &ChildProcess,
+        processes: &[ChildProcess],
         entry: SocketAddr,
         setup: &ProxySetup,
     ) -> Result<Self> {
-        let hops = HopProcesses::of(vec![vec![process.id()]]);
+        let hops = HopProcesses::of(vec![processes.iter().map(ChildProcess::id).collect()]);
         let target = HttpsTarget { entry, hops, certificate: setup.certificate.clone() };
-        target
-            .wait_for_routes(setup.routes)
-            .await
-            .with_context(|| format!("{name}: {}", process.log_text()))?;
-        Ok(MeasuredProxy { process: process.id(), target, results: ProxyMeasurements::new(name) })
+        let logs = || processes.iter().map(ChildProcess::log_text).collect::<String>();
+        target.wait_for_routes(setup.routes).await.with_context(|| format!("{name}: {}", logs()))?;
+        Ok(MeasuredProxy { first_process: processes[0].id(), target, results: ProxyMeasurements::new(name) })
     }
 
     async fn run_turn(&self, load: HttpsLoad, span: Duration, backend: &BenchBackend) -> Result<LoadResult> {
@@ -145,14 +147,14 @@ impl Deployment {
         let proxy = super::proxy_binary(args.proxy.as_deref(), &sealane)?;
         let lab = LocalLab::new(sealane, &std::env::temp_dir(), "info")?;
         let gateway = SealaneGateway::start(&lab, proxy, setup).await?;
-        let mut proxies =
-            vec![MeasuredProxy::ready("Sealane", gateway.proxy()?, gateway.entry(), setup).await?];
+        let own = std::slice::from_ref(gateway.proxy()?);
+        let mut proxies = vec![MeasuredProxy::ready("Sealane", own, gateway.entry(), setup).await?];
         let mut processes = Vec::new();
         for (peer, host) in peers.iter().zip(1..) {
             let entry = lab.socket(11, host, HTTPS_PORT);
-            let process = peer.start(&lab, entry, setup)?;
-            proxies.push(MeasuredProxy::ready(&peer.name(), &process, entry, setup).await?);
-            processes.push(process);
+            let started = peer.start(&lab, entry, setup)?;
+            proxies.push(MeasuredProxy::ready(&peer.name(), &started, entry, setup).await?);
+            processes.extend(started);
         }
         Ok(Deployment { proxies, gateway, _peers: processes, _lab: lab })
     }
@@ -173,12 +175,12 @@ pub(crate) async fn run(args: IngressArgs) -> Result<BenchReport> {
     }
     report.notes.push(namespace::enter_if_possible());
     report.notes.push(format!(
-        "Each figure is the median of {} turns of {} s, with its range. Each proxy has one worker thread.",
-        args.turns, args.seconds
+        "Each figure is the median of {} turns of {} s, with its range. Workers of each product: {}.",
+        args.turns, args.seconds, args.workers
     ));
     raise_descriptor_limit()?;
     let lab = LocalLab::new(super::binary()?, &std::env::temp_dir(), "info")?;
-    let setup = ProxySetup::generate(&lab)?;
+    let setup = ProxySetup::generate(&lab, args.workers)?;
     let backend = BenchBackend::start(setup.backend.into())?;
     let mut small = Deployment::start(&args, &peers, &setup).await?;
     for load in parts.iter().filter_map(|part| part.load()).filter(|load| *load != HttpsLoad::AllRoutes) {
@@ -218,7 +220,7 @@ async fn take_turns(
             let result = result.with_context(|| label.clone())?;
             eprintln!("  {label}: {:.0} a second, {:.1} us each", result.rate(), results::cpu(&result));
             proxy.results.turns.entry(load).or_default().push(result);
-            proxy.results.resident = proxy.results.resident.max(resident(proxy.process)?);
+            proxy.results.resident = proxy.results.resident.max(resident(proxy.first_process)?);
         }
         proxies.reverse();
     }

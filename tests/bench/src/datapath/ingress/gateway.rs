@@ -36,7 +36,8 @@ impl SealaneGateway {
         }
         cluster.apply("gateway", &gateway_manifest())?;
         let (address, certificate) = (lab.address(1, 200), setup.certificate.clone());
-        let ingress = LocalIngress::enrol(&cluster, address, certificate, &["--workers", "1"]).await?;
+        let workers = format!("--workers={}", setup.workers);
+        let ingress = LocalIngress::enrol(&cluster, address, certificate, &[&workers]).await?;
         Ok(SealaneGateway { ingress, cluster, _federation: federation })
     }
 

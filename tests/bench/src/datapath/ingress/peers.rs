@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 const OPENSSL_CONFIG: &str =
     "openssl_conf = init\n[init]\nssl_conf = ssl\n[ssl]\nsystem_default = tls\n[tls]\nNumTickets = 1\n";
 
+const NGINX_TICKET_KEY_BYTES: usize = 80;
+
 /// A product that Sealane is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Peer {
@@ -56,13 +58,14 @@ impl PeerProgram {
         }
     }
 
-    /// Starts the product as one process that listens at `entry`.
+    /// Starts the product at `entry`. nginx gets one process for each worker, because the workers of a killed master process
+    /// would go on running.
     pub(super) fn start(
         &self,
         lab: &LocalLab,
         entry: SocketAddr,
         setup: &ProxySetup,
-    ) -> Result<ChildProcess> {
+    ) -> Result<Vec<ChildProcess>> {
         let name = self.name().replace(' ', "-");
         let directory = lab.directory(&name)?;
         let write = |file: &str, text: &str| -> Result<PathBuf> {
@@ -79,29 +82,33 @@ impl PeerProgram {
                 haproxy.command(&write("haproxy.cfg", &haproxy_config(entry, setup, &map))?)
             }
             PeerProgram::Nginx { program, .. } => {
+                write("ticket.key", &"k".repeat(NGINX_TICKET_KEY_BYTES))?;
                 write("nginx.conf", &nginx_config(entry, setup))?;
                 peer::command_line(
                     program,
                     &["-e", "stderr", "-c", "nginx.conf", "-p", &directory.to_string_lossy()],
                 )
             }
-            PeerProgram::Envoy(binary) => {
-                envoy::command(binary, &write("envoy.json", &envoy_config(entry, setup).to_string())?, 1)
-            }
+            PeerProgram::Envoy(binary) => envoy::command(
+                binary,
+                &write("envoy.json", &envoy_config(entry, setup).to_string())?,
+                setup.workers,
+            ),
         });
-        peer::start_process(lab, &name, command)
+        let processes = if matches!(self, PeerProgram::Nginx { .. }) { setup.workers } else { 1 };
+        (0..processes).map(|at| peer::start_process(lab, &format!("{name}-{at}"), command.clone())).collect()
     }
 }
 
 fn haproxy_config(entry: SocketAddr, setup: &ProxySetup, map: &Path) -> String {
-    let (certificate, backend) = (setup.certificate_file.display(), setup.backend);
+    let (certificate, backend, workers) = (setup.certificate_file.display(), setup.backend, setup.workers);
     let routes = match setup.routes {
         RouteTable::Single => "default_backend echo".to_owned(),
         RouteTable::Large => format!("use_backend '%[base,map_beg({},missing)]'", map.display()),
     };
     format!(
         "global
-  nbthread 1
+  nbthread {workers}
   maxconn 4000
   tune.ssl.cachesize 0
 defaults
@@ -152,6 +159,7 @@ http {{
   server_names_hash_bucket_size 128;
   keepalive_requests 1000000000;
   ssl_protocols TLSv1.3;
+  ssl_session_ticket_key ticket.key;
   proxy_http_version 1.1;
   proxy_set_header Connection '';
   proxy_set_header Host $host;
@@ -159,7 +167,7 @@ http {{
   proxy_set_header X-Forwarded-Proto https;
   upstream echo {{ server {backend}; keepalive 256; keepalive_requests 1000000000; }}
   server {{
-    listen {entry} default_server ssl http2;
+    listen {entry} default_server ssl http2 reuseport;
     ssl_certificate '{certificate}';
     ssl_certificate_key '{key}';
     {default_location}

@@ -64,11 +64,12 @@ pub(super) struct ProxySetup {
     pub(super) key_file: PathBuf,
     pub(super) backend: SocketAddrV4,
     pub(super) routes: RouteTable,
+    pub(super) workers: u16,
 }
 
 impl ProxySetup {
     /// A setup with one route, and a new P-256 certificate for all host names.
-    pub(super) fn generate(lab: &LocalLab) -> Result<Self> {
+    pub(super) fn generate(lab: &LocalLab, workers: u16) -> Result<Self> {
         let pair = rcgen::generate_simple_self_signed(["*.example.com".to_owned()])?;
         let (certificate_file, key_file) = (lab.path().join("tls.pem"), lab.path().join("tls.pem.key"));
         std::fs::write(&certificate_file, pair.cert.pem())?;
@@ -79,6 +80,7 @@ impl ProxySetup {
             key_file,
             backend: SocketAddrV4::new(lab.address(9, 10), 8080),
             routes: RouteTable::Single,
+            workers,
         })
     }
 }
