@@ -49,6 +49,8 @@ mod inbound;
 mod ingress;
 mod io;
 mod listen;
+#[cfg(all(target_arch = "x86_64", any(target_env = "musl", test)))]
+mod memcpy;
 mod outbound;
 mod role;
 mod session;

@@ -7,6 +7,10 @@ use sealane_runtime::error_text::report_fatal_error;
 use sealane_runtime::key_exchange::PostQuantumArgs;
 use std::process::ExitCode;
 
+/// musl's allocator is slow, and has one lock for all workers (ADR 73).
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 // In `sealane`, `--post-quantum` is a global option, so the proxy's own arguments cannot define it again.
 #[derive(Parser)]
 #[command(name = "sealane-proxy")]
