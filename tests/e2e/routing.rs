@@ -39,6 +39,18 @@ async fn responses_by_pod(site: &LabCluster, service: &str) -> Result<BTreeMap<S
     Ok(answers)
 }
 
+/// Waits until exactly these pods answer, each at least a fifth of the calls. The balancer avoids a pod for some seconds after its
+/// start, and after a late first byte.
+async fn wait_for_balance(site: &LabCluster, service: &str, pods: [&str; 2]) -> Result<()> {
+    wait::until_true("both pods get their share", WAIT_TIMEOUT, async || {
+        let answers = responses_by_pod(site, service).await?;
+        ensure!(answers.keys().eq(pods) && answers.values().all(|count| *count >= CALLS / 5), "{answers:?}");
+        Ok(true)
+    })
+    .await?;
+    Ok(())
+}
+
 /// Checks that `explain`, the import's condition and the caller's proxy agree on a service.
 async fn agree(federation: &LocalFederation, east: &LabCluster, service: &str, reached: bool) -> Result<()> {
     let what = format!("shop/{service} is reached: {reached}");
@@ -128,13 +140,7 @@ fn gateway_terminates_tls_only_for_pods_without_a_sidecar() {
             Ok(true)
         })
         .await?;
-        let answers = responses_by_pod(&pair.east, "echo").await?;
-        // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
-        ensure!(
-            ["west/echo-1", "west/echo-2"].iter().all(|pod| answers.get(*pod) >= Some(&12)),
-            "{answers:?}"
-        );
-        Ok(())
+        wait_for_balance(&pair.east, "echo", ["west/echo-1", "west/echo-2"]).await
     });
 }
 
@@ -321,9 +327,7 @@ fn callers_follow_the_traffic_annotation() {
             Ok(call(&east, "cart").await?.cluster == "west")
         })
         .await?;
-        let answers = responses_by_pod(&east, "cart").await?;
-        // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
-        ensure!(answers.len() == 2 && answers.values().all(|count| *count >= 12), "{answers:?}");
+        wait_for_balance(&east, "cart", ["east/cart-1", "west/cart-1"]).await?;
         let explained = federation.client()?.explain("shop/cart", "east").await?;
         ensure!(explained.traffic.as_deref() == Some("spread"), "{explained:?}");
         Ok(())
