@@ -31,11 +31,12 @@ fn pick(port: &OutboundPort, key: Option<u64>, now: u64, random: &mut StdRng) ->
         .unwrap()
 }
 
-/// The number of picks of each cluster and slot, out of 10,000.
-fn picks(port: &OutboundPort, now: u64) -> BTreeMap<(String, u16), usize> {
+/// The number of picks of each cluster and slot, out of 10,000. They take 100 ms, because the balancer samples faster picks.
+fn picks(port: &OutboundPort, now: &mut u64) -> BTreeMap<(String, u16), usize> {
     let (mut random, mut picks) = (StdRng::seed_from_u64(1), BTreeMap::new());
-    for _ in 0..10_000 {
-        let target = &port.balancer().targets[pick(port, None, now, &mut random).1];
+    for at in 0..10_000 {
+        *now += u64::from(at % 100 == 0);
+        let target = &port.balancer().targets[pick(port, None, *now, &mut random).1];
         *picks.entry((port.choices[target.choice].cluster.to_string(), target.slot)).or_default() += 1;
     }
     picks
@@ -43,24 +44,27 @@ fn picks(port: &OutboundPort, now: u64) -> BTreeMap<(String, u16), usize> {
 
 #[tokio::test]
 async fn every_pod_gets_the_same_share_whatever_its_cluster() {
-    let picks = picks(&port_with(&[("west", Tier::Remote, 4), ("edge", Tier::Remote, 1)]), now_ms());
+    let picks = picks(&port_with(&[("west", Tier::Remote, 4), ("edge", Tier::Remote, 1)]), &mut now_ms());
     assert!(picks.len() == 5 && picks.values().all(|count| (1_800..2_200).contains(count)), "{picks:?}");
 }
 
 #[tokio::test]
 async fn subset_of_a_large_service_grows_with_the_requests_in_flight() {
     let port = port_with(&[("west", Tier::Remote, 100)]);
-    assert_eq!(picks(&port, now_ms()).len(), 32);
+    let mut now = now_ms();
+    assert_eq!(picks(&port, &mut now).len(), 32);
     let random = &mut StdRng::seed_from_u64(1);
-    let _at_one_pod: Vec<_> = (0..25).map(|_| pick(&port, Some(1), now_ms(), random)).collect();
-    assert_eq!(picks(&port, now_ms()).len(), 99, "all but the busy pod");
+    let _at_one_pod: Vec<_> = (0..25).map(|_| pick(&port, Some(1), now, random)).collect();
+    assert_eq!(picks(&port, &mut now).len(), 99, "all but the busy pod");
 }
 
 #[tokio::test]
 async fn connection_failures_lead_to_the_next_priority() {
     let port = port_with(&[("west", Tier::Remote, 1), ("edge", Tier::Avoided, 1)]);
     let now = now_ms();
-    let clusters = || picks(&port, now).into_keys().map(|(cluster, _)| cluster).collect::<Vec<_>>();
+    let mut clock = now;
+    let mut clusters =
+        || picks(&port, &mut clock).into_keys().map(|(cluster, _)| cluster).collect::<Vec<_>>();
     assert_eq!(clusters(), ["west"]);
     port.choices[0].health.record_failure(now, now);
     assert_eq!(clusters(), ["edge"]);
