@@ -305,11 +305,16 @@ ingress:
   # -- The namespaces in which Gateways of the class `sealane` run, or `["*"]` for all. They must exist. The agent may read
   # Secrets and create Deployments there. If empty, ingress is off
   namespaces: []
-  # -- The default parameters of Gateways: `replicas`, `resources`, `service` and `proxy`
+  # -- The default parameters of Gateways: `replicas`, `resources`, `service`, `patch` and `proxy`
   parameters: {}
   # -- How long a stopping pod of a Gateway still accepts connections. It must exceed the time in which the load balancer
-  # notices a failed health check
-  lingerSeconds: 10
+  # notices a failed health check. A rollout waits as long for a new pod. `gateway.lingerSeconds` applies if it is longer
+  lingerSeconds: 30
+  loadBalancer:
+    # -- The annotations of each new load balancer of a Gateway. An existing one keeps those that it was created with
+    annotations: {}
+    # -- The `loadBalancerClass` of each new load balancer of a Gateway
+    class: ""
 
 nodeProxy:
   # -- Whether to install the node proxy, a privileged DaemonSet in the namespace `sealane-node`. It meshes the pods that have the

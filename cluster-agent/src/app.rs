@@ -121,7 +121,7 @@ async fn serve(agent: &Agent, resources: StartupResources, admin: &AdminState) -
     proxies.restore_observed_calls(agent);
     config.start_ingress_translation(agent, handles, &platform);
     source.start(agent, &platform)?;
-    config.start_token_keys(agent, handles);
+    config.start_token_keys(agent, handles, &platform);
     uplink.start(agent, handles, &platform);
     let node_mode = proxies::start_node_mode(agent, handles, &platform);
     sinks.start_range_discovery(agent, &platform);

@@ -17,6 +17,8 @@ use sealane_core::name::ServiceKey;
 use sealane_core::text::name_list;
 use sealane_core::time::Millis;
 use sealane_ingress::config::Listener;
+use sealane_ingress::peer_trust::PeerTrust;
+use sealane_ingress::settings::IngressSettings;
 use sealane_route::compile::RouteCondition;
 use sealane_route::hostname::HostPattern;
 use sealane_route::object::GatewayParentRef;
@@ -78,6 +80,7 @@ pub(crate) async fn watch_gateways(
                     .filter_map(|(secret, key)| certificate_finding(name, secret, key, clock::now())),
             );
             findings.extend(hosts_without_certificate(name, gateway));
+            findings.extend(unsafe_trust(name, &gateway.config.settings));
         }
         publish(findings);
         tokio::time::sleep(MIN_CHECK_INTERVAL).await;
@@ -235,6 +238,27 @@ fn hosts_without_certificate(name: &ObjectName, gateway: &TranslatedGateway) -> 
         ))
     };
     gateway.config.listeners.iter().filter_map(finding).collect()
+}
+
+/// The trust in peers that may let a client choose its own address.
+pub(crate) fn unsafe_trust(name: &ObjectName, settings: &IngressSettings) -> Option<ConfigFinding> {
+    let trust = PeerTrust::new(settings).ok()?;
+    let cause = if trust.forwarded_headers.ranges().iter().any(|range| range.bits() == 0) {
+        "believes X-Forwarded-For from every address: list only the HTTP proxies, in proxy.forwardedHeaderSources"
+    } else if !settings.trusted_proxies.is_empty() && !settings.proxy_protocol {
+        "believes X-Forwarded-For from proxy.trustedProxies, which is wrong for a TCP load balancer: move its addresses to \
+         unlimitedSources, and those of an HTTP proxy also to forwardedHeaderSources"
+    } else {
+        return None;
+    };
+    let effect = "a client may be able to choose the address that policies and limits see";
+    Some(ConfigFinding::new(
+        FindingKind::UnsafeTrust,
+        &format!("Gateway {name}"),
+        "the parameters",
+        cause,
+        effect,
+    ))
 }
 
 /// The findings about GatewayClasses, Gateways, ListenerSets and BackendTLSPolicies.

@@ -51,6 +51,11 @@ pub const FEATURE_DENY_RULES: &str = "deny-rules";
 pub const FEATURE_TOKEN_RULES: &str = "token-rules";
 /// The proxy asks the external authorizers of access rules.
 pub const FEATURE_AUTHORIZERS: &str = "authorizers";
+/// The proxy enforces policies for routes, conditions on headers, all forms of a path, and the fields of tokens and authorizers that
+/// `agent.proto` lists for this feature.
+pub const FEATURE_ACCESS_RULES_V2: &str = "access-rules-v2";
+/// The proxy applies a rule's `sessionPersistence`, and the `path`, `domain` and `sameSite` of a session cookie.
+pub const FEATURE_SESSION_PERSISTENCE: &str = "session-persistence";
 /// The agent or the server accepts aggregates of requests.
 pub const FEATURE_REQUESTS: &str = "requests";
 /// The agent reads `Requests.proxy_errors`. Without it, a proxy reports its error responses as failed connections.

@@ -7,20 +7,21 @@
 //! `proxy_config::downgrade` keeps it for a stream, and the version of the file keeps it for a saved configuration.
 
 use crate::agent::v1::proxy_item::Kind;
-use crate::agent::v1::{AccessMode, AccessPolicy, AccessRule, ProxyDelta};
+use crate::agent::v1::{AccessMode, AccessPolicy, AccessRule, Authorizer, ProxyDelta, TokenRule};
 use crate::hello::{
-    FEATURE_ACCESS_POLICIES, FEATURE_AUTHORIZERS, FEATURE_DENY_RULES, FEATURE_REQUEST_POLICIES,
-    FEATURE_TOKEN_RULES,
+    FEATURE_ACCESS_POLICIES, FEATURE_ACCESS_RULES_V2, FEATURE_AUTHORIZERS, FEATURE_DENY_RULES,
+    FEATURE_REQUEST_POLICIES, FEATURE_TOKEN_RULES,
 };
 use std::collections::BTreeSet;
 
 /// The features of access policies that this build enforces.
-pub const SUPPORTED: [&str; 5] = [
+pub const SUPPORTED: [&str; 6] = [
     FEATURE_ACCESS_POLICIES,
     FEATURE_REQUEST_POLICIES,
     FEATURE_DENY_RULES,
     FEATURE_TOKEN_RULES,
     FEATURE_AUTHORIZERS,
+    FEATURE_ACCESS_RULES_V2,
 ];
 
 /// The features of the rules that turn on inbound capture, so that they apply to plaintext callers too.
@@ -41,6 +42,7 @@ pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
         addresses: _,
         methods,
         paths,
+        headers,
         token,
         authorizer,
         deny,
@@ -49,6 +51,13 @@ pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
         if !methods.is_empty() || !paths.is_empty() {
             features.insert(FEATURE_REQUEST_POLICIES);
         }
+        if !headers.is_empty()
+            || !paths.iter().all(|path| is_v1_path(path))
+            || !token.iter().all(is_v1_token)
+            || !authorizer.iter().all(is_v1_authorizer)
+        {
+            features.insert(FEATURE_ACCESS_RULES_V2);
+        }
         features.extend(token.as_ref().map(|_| FEATURE_TOKEN_RULES));
         features.extend(authorizer.as_ref().map(|_| FEATURE_AUTHORIZERS));
         if let Some(deny) = deny {
@@ -56,6 +65,62 @@ pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
             features.extend(of_rules(&deny.exceptions));
         }
     }
+    features
+}
+
+fn is_v1_path(path: &str) -> bool {
+    !path.strip_suffix("/*").unwrap_or(path).contains(['*', '%'])
+}
+
+fn is_v1_token(token: &TokenRule) -> bool {
+    let TokenRule {
+        any_audience,
+        is_optional,
+        locations,
+        from_authorizer,
+        claim_headers,
+        payload_header,
+        issuer: _,
+        audiences: _,
+        claims: _,
+        key_set: _,
+    } = token;
+    !any_audience
+        && !is_optional
+        && locations.is_empty()
+        && !from_authorizer
+        && claim_headers.is_empty()
+        && payload_header.is_none()
+}
+
+fn is_v1_authorizer(authorizer: &Authorizer) -> bool {
+    let Authorizer {
+        is_in_pod,
+        path,
+        admit_statuses,
+        client_headers,
+        response_headers,
+        service: _,
+        is_import: _,
+        port: _,
+        protocol: _,
+        timeout_ms: _,
+        path_prefix: _,
+        request_headers: _,
+        policy_created_ms: _,
+    } = authorizer;
+    !is_in_pod
+        && path.is_empty()
+        && admit_statuses.is_empty()
+        && client_headers.is_empty()
+        && response_headers.iter().all(|name| name != "*")
+}
+
+/// The features that a policy requires.
+#[must_use]
+pub fn of_policy(policy: &AccessPolicy) -> BTreeSet<&'static str> {
+    let mut features = of_rules(&policy.rules);
+    features.extend(policy.route.as_ref().map(|_| FEATURE_ACCESS_RULES_V2));
     features
 }
 
@@ -97,7 +162,7 @@ pub fn of_enforced(policies: &[AccessPolicy]) -> BTreeSet<&str> {
     for policy in policies.iter().filter(|policy| is_enforced(policy)) {
         features.extend(policy.required_features.iter().map(String::as_str));
         // Older agents send no list.
-        features.extend(of_rules(&policy.rules));
+        features.extend(of_policy(policy));
     }
     features
 }

@@ -580,6 +580,7 @@ fn hello(args: &Args, inbound: Option<SocketAddr>) -> wire::ProxyHello {
     hello.features.push(sealane_proto::hello::FEATURE_DRAINS.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_IDENTITY_GRANTS.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_SESSION_PERSISTENCE.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_HEALTH_ADVICE.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_EGRESS.to_owned());

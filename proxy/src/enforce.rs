@@ -5,12 +5,16 @@
 mod access;
 mod authorizer;
 mod caller_policy;
+mod claim_headers;
 mod denial;
 mod protected_headers;
 mod rate_limit;
+mod tokens;
+mod tunnel;
 
-pub(crate) use caller_policy::{CallerPolicy, UpgradeRequest};
+pub(crate) use caller_policy::CallerPolicy;
 pub(crate) use protected_headers::ProtectedHeaders;
+pub(crate) use tunnel::{TunnelFilter, UpgradeRequest};
 
 use crate::authz::audit::{AuditOutcome, violation};
 use crate::authz::ext_authz::request::CheckPeers;
@@ -18,13 +22,16 @@ use crate::context::ProxyContext;
 use crate::outbound::http::authorizer::AuthorizerClient;
 use access::AccessFilter;
 use authorizer::AuthorizerFilter;
+use claim_headers::ClaimHeadersFilter;
 use futures::future::BoxFuture;
 use http::HeaderName;
 use rate_limit::RateLimitFilter;
 use sealane_http::{FilterList, FilterStage, NoFilters, PeerBucket};
-use sealane_route::access::{AuthorizerCall, Denial, RequestDecision};
+use sealane_route::access::{Authorizer, AuthorizerCall, Denial, RequestDecision};
 use sealane_route::matches::RouteRequest;
 use std::sync::Arc;
+use tokens::RequestTokens;
+use tunnel::TunnelRequest;
 
 /// What the filters need to know about a request's caller, and where they report. `'a` is the lifetime of its connection.
 pub(crate) trait Enforcer<'a>: Clone + Send {
@@ -74,6 +81,10 @@ pub(crate) trait Enforcer<'a>: Clone + Send {
 pub(crate) struct AccessOutcome {
     /// The authorizer of the access rule that the request matched.
     authorizer: Option<AuthorizerCall>,
+    /// The enforced authorizers that have admitted the request.
+    admitted_by: Vec<Arc<Authorizer>>,
+    tokens: RequestTokens,
+    tunnel: TunnelRequest,
     /// The headers that must be removed from what the client sent.
     pub(crate) protected_headers: Option<Arc<[HeaderName]>>,
     /// At an ingress: why audit policies would refuse the request.
@@ -86,25 +97,34 @@ impl AsMut<AccessOutcome> for AccessOutcome {
     }
 }
 
-type AfterAccess<'a, E, A, B> = FilterList<FilterList<FilterList<NoFilters, AccessFilter<'a, E>>, A>, B>;
-pub(crate) type PolicyFilters<'a, E> = AfterAccess<'a, E, AuthorizerFilter<'a, E>, RateLimitFilter<E>>;
-pub(crate) type EdgePolicyFilters<'a, E> = AfterAccess<'a, E, RateLimitFilter<E>, AuthorizerFilter<'a, E>>;
+type Access<'a, E> = FilterList<NoFilters, AccessFilter<'a, E>>;
+type WithAuthorizer<'a, E, L> = FilterList<FilterList<L, AuthorizerFilter<'a, E>>, ClaimHeadersFilter<'a, E>>;
+pub(crate) type PolicyFilters<'a, E> =
+    FilterList<FilterList<WithAuthorizer<'a, E, Access<'a, E>>, RateLimitFilter<E>>, TunnelFilter<'a, E>>;
+pub(crate) type EdgePolicyFilters<'a, E> =
+    WithAuthorizer<'a, E, FilterList<Access<'a, E>, RateLimitFilter<E>>>;
 
+/// The filters of a pod's port.
 pub(crate) fn policy_filters<'a, E: Enforcer<'a>>(
     enforcer: E,
     policy: Arc<CallerPolicy>,
 ) -> PolicyFilters<'a, E> {
-    let authorizer = AuthorizerFilter::new(enforcer.clone(), policy.protected_headers.clone());
     let rate_limit = RateLimitFilter { enforcer: enforcer.clone(), limiter: policy.limiter.clone() };
-    FilterList::of(AccessFilter::new(enforcer, policy)).then(authorizer).then(rate_limit)
+    FilterList::of(AccessFilter::new(enforcer.clone(), Arc::clone(&policy)))
+        .then(AuthorizerFilter::new(enforcer.clone(), Arc::clone(&policy)))
+        .then(ClaimHeadersFilter::new(enforcer.clone(), policy))
+        .then(rate_limit)
+        .then(TunnelFilter::new(enforcer))
 }
 
-/// Like [`policy_filters`], but the rate limit comes before the authorizer.
+/// The filters of one policy of a Gateway or a route. The rate limit comes before the authorizer, and a [`TunnelFilter`] must follow the
+/// last such list.
 pub(crate) fn edge_policy_filters<'a, E: Enforcer<'a>>(
     enforcer: E,
     policy: Arc<CallerPolicy>,
 ) -> EdgePolicyFilters<'a, E> {
-    let rate_limit = RateLimitFilter { enforcer: enforcer.clone(), limiter: policy.limiter.clone() };
-    let authorizer = AuthorizerFilter::new(enforcer.clone(), policy.protected_headers.clone());
-    FilterList::of(AccessFilter::new(enforcer, policy)).then(rate_limit).then(authorizer)
+    FilterList::of(AccessFilter::new(enforcer.clone(), Arc::clone(&policy)))
+        .then(RateLimitFilter { enforcer: enforcer.clone(), limiter: policy.limiter.clone() })
+        .then(AuthorizerFilter::new(enforcer.clone(), Arc::clone(&policy)))
+        .then(ClaimHeadersFilter::new(enforcer, policy))
 }

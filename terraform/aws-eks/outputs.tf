@@ -17,6 +17,10 @@ output "gateway_load_balancer" {
     proxy_protocol_from = local.target_networks
     health_checks_from  = local.target_networks
     namespace_labels    = local.readiness_gate_labels
+    ingress_annotations = merge(
+      { for key, value in local.annotations.gateway : key => value if can(regex("balancer-(type|ip-address-type|nlb-target-type|scheme|attributes)$", key)) },
+      { "service.beta.kubernetes.io/aws-load-balancer-target-group-attributes" = "preserve_client_ip.enabled=true" },
+    )
     # An NLB sends new connections to a deregistered target for about 2 minutes.
     linger_seconds = 150
   }

@@ -1,5 +1,13 @@
 locals {
-  ingress_values = length(var.ingress_namespaces) > 0 ? [yamlencode({ ingress = { namespaces = var.ingress_namespaces } })] : []
+  ingress_values = length(var.ingress_namespaces) == 0 ? [] : [yamlencode({
+    ingress = {
+      namespaces = var.ingress_namespaces
+      loadBalancer = {
+        annotations = var.cloud.gateway_load_balancer.ingress_annotations
+        class       = join("", var.cloud.gateway_load_balancer.class[*])
+      }
+    }
+  })]
 
   namespace = "sealane-system"
 
@@ -81,6 +89,19 @@ resource "kubernetes_labels" "namespace" {
   }
 
   depends_on = [helm_release.crds]
+}
+
+resource "kubernetes_labels" "ingress_namespace" {
+  for_each = toset([for name in var.ingress_namespaces : name if name != "*" && length(var.cloud.gateway_load_balancer.namespace_labels) > 0])
+
+  api_version   = "v1"
+  kind          = "Namespace"
+  labels        = var.cloud.gateway_load_balancer.namespace_labels
+  field_manager = "sealane-terraform"
+
+  metadata {
+    name = each.key
+  }
 }
 
 # A Service's class is immutable. The Service ignores the live class, so this replaces it when the input changes.

@@ -36,6 +36,7 @@ variable "cloud" {
       proxy_protocol_from = optional(list(string), [])
       health_checks_from  = optional(list(string), [])
       namespace_labels    = optional(map(string), {})
+      ingress_annotations = optional(map(string), {})
       linger_seconds      = optional(number)
     })
     preflight_checks = optional(set(string), [])

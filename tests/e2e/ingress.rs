@@ -3,6 +3,7 @@
 mod access;
 mod listeners;
 mod pipeline;
+mod route_policies;
 mod telemetry;
 
 use anyhow::{Context, Result, ensure};
@@ -141,6 +142,7 @@ fn a_gateway_follows_its_routes_and_certificates() {
         ensure!(http::get(gateway.socket(HTTP_PORT), "/").await?.status == 200, "the other listener works");
         ensure!(health().await?.status == 503);
         listeners::check_shared_port(lab, &federation, &mut east, &mut gateway).await?;
-        access::check_who_may_enter(&federation, &east, &gateway).await
+        access::check_who_may_enter(&federation, &east, &gateway).await?;
+        route_policies::check_policies_of_routes(&east, &gateway).await
     });
 }

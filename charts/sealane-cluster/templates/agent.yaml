@@ -207,9 +207,7 @@ spec:
         - name: state
           emptyDir: {}
         {{- end }}
-      {{- with .Values.agent.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      nodeSelector: {{- merge dict (.Values.agent.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
       {{- with .Values.agent.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -132,9 +132,7 @@ spec:
         {{- end }}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
-      {{- with .Values.gateway.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      nodeSelector: {{- merge dict (.Values.gateway.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
       {{- with .Values.gateway.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -20,7 +20,16 @@ true
 {{- range .Values.image.pullSecrets }}
 - --ingress-pull-secret={{ .name }}
 {{- end }}
-- --ingress-linger={{ int (dig "lingerSeconds" 10 .Values.ingress) }}s
+- --ingress-linger={{ max (dig "lingerSeconds" 30 .Values.ingress) .Values.gateway.lingerSeconds }}s
+{{- with .Values.agent.priorityClassName | default (ternary "sealane-cluster" "" .Values.priorityClass.create) }}
+- --ingress-priority-class={{ . }}
+{{- end }}
+{{- range $key, $value := dig "loadBalancer" "annotations" dict .Values.ingress }}
+- {{ printf "--ingress-load-balancer-annotation=%s=%s" $key $value | quote }}
+{{- end }}
+{{- with dig "loadBalancer" "class" "" .Values.ingress }}
+- {{ printf "--ingress-load-balancer-class=%s" . | quote }}
+{{- end }}
 {{- end -}}
 
 {{- /* The agent's rights in a namespace with Gateways. */}}
@@ -35,6 +44,9 @@ true
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [serviceaccounts]
+  verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [policy]
+  resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch, delete]
 # Roots: the certificates with which these pods verify their agent.
 - apiGroups: [""]

@@ -40,7 +40,7 @@ spec:
             An AccessPolicy defines who may call the pods that it selects. By default, it selects all pods of its namespace. A policy in
             the namespace of Sealane's agent applies to the pods of every namespace. If several policies apply to a pod, a call needs to
             be allowed by only one of them. A matching deny rule overrides every allow rule. If targetRef is set, the policy does not
-            protect pods, but a Gateway or an exit (an egress gateway for an outside host).
+            protect pods, but a Gateway, a route of a Gateway, or an exit (an egress gateway for an outside host).
           type: object
           x-kubernetes-preserve-unknown-fields: true
           x-kubernetes-validations:
@@ -83,7 +83,7 @@ spec:
                     || !self.rules.exists(r, has(r.http) && !has(r.http.ports) || has(r.deny) && has(r.deny.http) && !has(r.deny.http.ports))
                   message: an http rule for pods needs ports
                 - rule: >-
-                    has(self.targetRef) && self.targetRef.kind == 'Gateway' || !has(self.rules)
+                    has(self.targetRef) && self.targetRef.kind != 'ForeignService' || !has(self.rules)
                     || !self.rules.exists(r, has(r.hosts) || has(r.addresses)
                     || has(r.http) && (has(r.http.hosts) || has(r.http.addresses))
                     || has(r.deny) && (has(r.deny.hosts) || has(r.deny.addresses)
@@ -92,7 +92,7 @@ spec:
                     || has(r.deny.exceptAny) && r.deny.exceptAny.exists(e, has(e.hosts) || has(e.addresses))))
                   message: hosts and addresses need spec.targetRef with a Gateway
                 - rule: >-
-                    !has(self.targetRef) || self.targetRef.kind != 'Gateway' || !has(self.rules)
+                    !has(self.targetRef) || self.targetRef.kind == 'ForeignService' || !has(self.rules)
                     || !self.rules.exists(r, has(r.identities) || has(r.clusters) || has(r.namespaces)
                     || has(r.http) && (has(r.http.identities) || has(r.http.clusters) || has(r.http.namespaces))
                     || has(r.deny) && (has(r.deny.identities) || has(r.deny.clusters) || has(r.deny.namespaces)
@@ -120,7 +120,7 @@ spec:
               properties:
                 targetRef:
                   nullable: true
-                  description: A Gateway or a ForeignService of the type External in the policy's namespace. The policy then applies to this target instead of pods.
+                  description: A Gateway, an HTTPRoute, a GRPCRoute or a ForeignService of the type External in the policy's namespace. The policy then applies to this target instead of pods.
                   type: object
                   required: [kind, name]
                   x-kubernetes-preserve-unknown-fields: true
@@ -130,11 +130,15 @@ spec:
                         (has(self.group) ? 1 : 0)
                         + (has(self.kind) ? 1 : 0)
                         + (has(self.name) ? 1 : 0)
-                      message: "has an unknown field, or a field without a value; its fields are group, kind, name"
+                        + (has(self.sectionName) ? 1 : 0)
+                      message: "has an unknown field, or a field without a value; its fields are group, kind, name, sectionName"
+                    - rule: "!has(self.sectionName) || self.kind.endsWith('Route')"
+                      message: only a route has a sectionName; name hosts or ports in the rules
                   properties:
                     group: {description: The API group. It may be omitted., type: string, enum: [gateway.networking.k8s.io, sealane.dev]}
-                    kind: {description: The kind of the target., type: string, enum: [Gateway, ForeignService]}
+                    kind: {description: The kind of the target., type: string, enum: [Gateway, HTTPRoute, GRPCRoute, ForeignService]}
                     name: {description: The target's name., type: string, maxLength: 253, pattern: '^[a-z0-9.-]+$'}
+                    sectionName: {description: The name of one rule of the route., type: string, nullable: true, minLength: 1, maxLength: 253}
                 podSelector:
                   nullable: true
                   description: The pods that the policy applies to. The default is all pods.
@@ -336,8 +340,8 @@ spec:
                           paths: &paths
                             nullable: true
                             description: >-
-                              The request's path: exact, or a prefix such as /public/*. For gRPC, /package.Service/Method or
-                              /package.Service/*.
+                              The request's path: exact, a prefix such as /public/* or /admin*, a suffix such as *.js, or a template
+                              in which {*} is one segment and {**} several. For gRPC, /package.Service/Method or /package.Service/*.
                             type: array
                             minItems: 1
                             maxItems: 64
@@ -346,14 +350,51 @@ spec:
                               type: string
                               minLength: 1
                               maxLength: 1024
-                              pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                              pattern: ^(\*(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*)?(/(\.*([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*|\{\*\*?\}))*(/|/\.*\*|\*)?$
+                          headers: &headers
+                            nullable: true
+                            description: Conditions on request headers, which must all hold. In a value, * matches any characters.
+                            type: array
+                            minItems: 1
+                            maxItems: 16
+                            x-kubernetes-list-type: atomic
+                            items:
+                              type: object
+                              required: [name]
+                              properties:
+                                name: {description: The header's name., type: string, maxLength: 256, pattern: '^[A-Za-z0-9._-]+$'}
+                                values:
+                                  nullable: true
+                                  description: The header must have one of these values.
+                                  type: array
+                                  minItems: 1
+                                  maxItems: 64
+                                  x-kubernetes-list-type: atomic
+                                  items: &headerValue {type: string, minLength: 1, maxLength: 512}
+                                notValues:
+                                  nullable: true
+                                  description: The header must be absent, or have none of these values.
+                                  type: array
+                                  minItems: 1
+                                  maxItems: 64
+                                  x-kubernetes-list-type: atomic
+                                  items: *headerValue
+                              x-kubernetes-preserve-unknown-fields: true
+                              x-kubernetes-validations:
+                                - rule: >-
+                                    size(dyn(self)) ==
+                                    (has(self.name) ? 1 : 0)
+                                    + (has(self.values) ? 1 : 0)
+                                    + (has(self.notValues) ? 1 : 0)
+                                  message: "has an unknown field, or a field without a value; its fields are name, values, notValues"
+                                - {rule: has(self.values) || has(self.notValues), message: needs values or notValues}
                           token: &token
                             nullable: true
                             description: >-
-                              The JSON Web Token (JWT) that a request needs as its bearer token. The token rules of one policy may use
+                              The JSON Web Token (JWT) that a request needs. The token rules of one policy may use
                               at most 16 different sources of signing keys.
                             type: object
-                            required: [issuer, audiences]
+                            required: [issuer]
                             properties:
                               issuer:
                                 description: The exact value of the claim iss, up to 2048 bytes. If neither jwksUri nor jwks is set, it must be an https URL for OIDC discovery.
@@ -361,6 +402,7 @@ spec:
                                 minLength: 1
                                 maxLength: 2048
                               audiences:
+                                nullable: true
                                 description: The accepted values of the claim aud, each up to 512 bytes.
                                 type: array
                                 minItems: 1
@@ -385,12 +427,55 @@ spec:
                                 x-kubernetes-validations:
                                   - rule: self.all(name, dyn(self[name]) != null)
                                     message: a claim has no value
+                              optional: {nullable: true, type: boolean, description: "Whether a request without a token passes too. One with an invalid token does not."}
+                              anyAudience: {nullable: true, type: boolean, description: "Whether the claim aud is not checked. Then require another claim, such as client_id."}
+                              from:
+                                nullable: true
+                                description: Where a request has its token. The default is the bearer token of the header Authorization.
+                                type: array
+                                minItems: 1
+                                maxItems: 16
+                                x-kubernetes-list-type: atomic
+                                items:
+                                  type: object
+                                  properties:
+                                    header: {nullable: true, description: The name of a header., type: string, maxLength: 256, pattern: '^[A-Za-z0-9._-]+$'}
+                                    prefix: {nullable: true, description: "The text before the token in the header. For Authorization, the default is Bearer and a space.", type: string, minLength: 1, maxLength: 512}
+                                    cookie: {nullable: true, description: The name of a cookie., type: string, minLength: 1, maxLength: 512}
+                                    queryParameter: {nullable: true, description: The name of a query parameter., type: string, minLength: 1, maxLength: 512}
+                                  x-kubernetes-preserve-unknown-fields: true
+                                  x-kubernetes-validations:
+                                    - rule: >-
+                                        size(dyn(self)) ==
+                                        (has(self.header) ? 1 : 0)
+                                        + (has(self.prefix) ? 1 : 0)
+                                        + (has(self.cookie) ? 1 : 0)
+                                        + (has(self.queryParameter) ? 1 : 0)
+                                      message: "has an unknown field, or a field without a value; its fields are header, prefix, cookie, queryParameter"
+                                    - rule: "has(self.header) ? !has(self.cookie) && !has(self.queryParameter) : size(dyn(self)) == 1 && !has(self.prefix)"
+                                      message: must have exactly one of header, cookie and queryParameter; only a header has a prefix
+                              fromAuthorizer: {nullable: true, type: boolean, description: "Whether the token may be in a header that the request's authorizer sets. The authorizer is then asked first."}
+                              claimHeaders:
+                                nullable: true
+                                description: The request headers that get the value of a claim, as header and claim. A client cannot set them.
+                                type: object
+                                minProperties: 1
+                                maxProperties: 16
+                                additionalProperties: {type: string, minLength: 1, maxLength: 512}
+                              payloadHeader:
+                                nullable: true
+                                description: The request header that gets the token's payload in base64url. A client cannot set it.
+                                type: string
+                                maxLength: 256
+                                pattern: ^[A-Za-z0-9._-]+$
+                              clusterKeys: {nullable: true, type: boolean, description: "Whether the keys are those of this cluster's API server, which signs ServiceAccount tokens."}
+                              allowPlaintextJwks: {nullable: true, type: boolean, description: "Whether jwksUri may be the http URL of a Service of this cluster."}
                               jwksUri:
                                 nullable: true
                                 description: The https URL of the issuer's key set, instead of discovery. Up to 2048 bytes.
                                 type: string
                                 maxLength: 2048
-                                pattern: '^https://[^\s/?#@]+([/?][^\s#]*)?$'
+                                pattern: '^https?://[^\s/?#@]+([/?][^\s#]*)?$'
                               jwks:
                                 nullable: true
                                 description: The issuer's key set as JSON, instead of discovery. Up to 64 keys and 256 KiB.
@@ -415,24 +500,39 @@ spec:
                                   + (has(self.jwksUri) ? 1 : 0)
                                   + (has(self.jwks) ? 1 : 0)
                                   + (has(self.caBundle) ? 1 : 0)
+                                  + (has(self.anyAudience) ? 1 : 0)
+                                  + (has(self.optional) ? 1 : 0)
+                                  + (has(self.from) ? 1 : 0)
+                                  + (has(self.fromAuthorizer) ? 1 : 0)
+                                  + (has(self.claimHeaders) ? 1 : 0)
+                                  + (has(self.payloadHeader) ? 1 : 0)
+                                  + (has(self.clusterKeys) ? 1 : 0)
+                                  + (has(self.allowPlaintextJwks) ? 1 : 0)
                                 message: >-
                                   has an unknown field, or a field without a value; its fields are
-                                  issuer, audiences, claims, jwksUri, jwks, caBundle
+                                  issuer, audiences, claims, jwksUri, jwks, caBundle, anyAudience, optional, from, fromAuthorizer, claimHeaders,
+                                  payloadHeader, clusterKeys, allowPlaintextJwks
+                              - rule: has(self.audiences) != (has(self.anyAudience) && self.anyAudience)
+                                message: needs either audiences or anyAudience
+                              - rule: >-
+                                  !has(self.jwksUri) || self.jwksUri.startsWith('https://') || has(self.allowPlaintextJwks) && self.allowPlaintextJwks
+                                message: jwksUri must be an https URL, unless allowPlaintextJwks is set
                               - rule: >-
                                   !has(self.jwks) || !(has(self.jwksUri) || has(self.caBundle))
                                 message: >-
                                   jwks needs no server; remove it, or jwksUri and caBundle
                               - rule: >-
-                                  has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                                  has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys) || self.issuer.startsWith('https://')
                                 message: >-
                                   issuer must be an https URL for OIDC discovery; for another issuer, set jwksUri or jwks
                           authorizer:
                             nullable: true
                             description: A service that decides about each matching request, with Envoy's external authorization protocol (ext_authz).
                             type: object
-                            required: [service, port, protocol]
+                            required: [port, protocol]
                             properties:
                               service:
+                                nullable: true
                                 description: The name of the Service or ServiceImport.
                                 type: string
                                 maxLength: 63
@@ -445,9 +545,9 @@ spec:
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                               kind:
                                 nullable: true
-                                description: The service's kind. The default is Service.
+                                description: The service's kind. The default is Service. Pod means a loopback port of the protected pod, without a service.
                                 type: string
-                                enum: [Service, ServiceImport]
+                                enum: [Service, ServiceImport, Pod]
                               port: {description: The service's port., type: integer, format: int32, minimum: 1, maximum: 65535}
                               protocol: {description: The authorizer's protocol., type: string, maxLength: 4, enum: [GRPC, HTTP]}
                               timeout:
@@ -469,6 +569,21 @@ spec:
                                 minLength: 1
                                 maxLength: 1024
                                 pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*/?$
+                              path:
+                                nullable: true
+                                description: For an HTTP authorizer, the path of every check, such as /oauth2/auth. The request's path is then in X-Forwarded-Uri.
+                                type: string
+                                minLength: 1
+                                maxLength: 1024
+                                pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*/?$
+                              admitStatuses:
+                                nullable: true
+                                description: For an HTTP authorizer, the statuses that admit a request. The default is only 200.
+                                type: array
+                                minItems: 1
+                                maxItems: 64
+                                x-kubernetes-list-type: atomic
+                                items: {type: integer, format: int32, minimum: 200, maximum: 299}
                               requestHeaders:
                                 nullable: true
                                 description: The headers that the authorizer gets besides Host and Authorization. The default is none for HTTP, and all for GRPC.
@@ -480,7 +595,7 @@ spec:
                                   description: Host, sealane-client-id, and framing and connection headers cannot be listed.
                                   type: string
                                   maxLength: 256
-                                  pattern: ^[A-Za-z0-9._-]+$
+                                  pattern: ^([A-Za-z0-9._-]+|\*)$
                                   x-kubernetes-validations:
                                     - rule: >-
                                         !(self.lowerAscii() in ['connection', 'content-length', 'expect', 'host', 'http2-settings', 'keep-alive',
@@ -490,7 +605,15 @@ spec:
                                 nullable: true
                                 description: >-
                                   The headers that are copied from the authorizer's response to a request that it allows. If the client
-                                  sends these headers itself, its values are always removed.
+                                  sends these headers itself, its values are always removed. For GRPC, * lets the authorizer replace any other header.
+                                type: array
+                                minItems: 1
+                                maxItems: 64
+                                x-kubernetes-list-type: atomic
+                                items: *header
+                              clientHeaders:
+                                nullable: true
+                                description: The headers that are copied from an allowing response to the client's response, such as Set-Cookie.
                                 type: array
                                 minItems: 1
                                 maxItems: 64
@@ -509,9 +632,15 @@ spec:
                                   + (has(self.pathPrefix) ? 1 : 0)
                                   + (has(self.requestHeaders) ? 1 : 0)
                                   + (has(self.responseHeaders) ? 1 : 0)
+                                  + (has(self.path) ? 1 : 0)
+                                  + (has(self.admitStatuses) ? 1 : 0)
+                                  + (has(self.clientHeaders) ? 1 : 0)
                                 message: >-
                                   has an unknown field, or a field without a value; its fields are
-                                  service, namespace, kind, port, protocol, timeout, pathPrefix, requestHeaders, responseHeaders
+                                  service, namespace, kind, port, protocol, timeout, pathPrefix, requestHeaders, responseHeaders, path,
+                                  admitStatuses, clientHeaders
+                              - rule: has(self.service) != (has(self.kind) && self.kind == 'Pod')
+                                message: needs either service, or the kind Pod
                               - rule: >-
                                   !has(self.pathPrefix) || self.protocol == 'HTTP'
                                 message: >-
@@ -528,15 +657,16 @@ spec:
                               + (has(self.addresses) ? 1 : 0)
                               + (has(self.methods) ? 1 : 0)
                               + (has(self.paths) ? 1 : 0)
+                              + (has(self.headers) ? 1 : 0)
                               + (has(self.token) ? 1 : 0)
                               + (has(self.authorizer) ? 1 : 0)
                             message: >-
                               has an unknown field, or a field without a value; its fields are
-                              identities, clusters, namespaces, ports, hosts, addresses, methods, paths, token, authorizer
+                              identities, clusters, namespaces, ports, hosts, addresses, methods, paths, headers, token, authorizer
                           - rule: >-
-                              has(self.methods) || has(self.paths) || has(self.token) || has(self.authorizer)
+                              has(self.methods) || has(self.paths) || has(self.headers) || has(self.token) || has(self.authorizer)
                             message: >-
-                              needs methods or paths, or a token or an authorizer
+                              needs methods or paths, or headers, a token or an authorizer
                       deny:
                         nullable: true
                         description: >-
@@ -563,6 +693,7 @@ spec:
                               ports: *httpPorts
                               methods: *methods
                               paths: *paths
+                              headers: *headers
                             x-kubernetes-preserve-unknown-fields: true
                             x-kubernetes-validations:
                               - rule: >-
@@ -575,9 +706,10 @@ spec:
                                   + (has(self.addresses) ? 1 : 0)
                                   + (has(self.methods) ? 1 : 0)
                                   + (has(self.paths) ? 1 : 0)
+                                  + (has(self.headers) ? 1 : 0)
                                 message: >-
                                   has an unknown field, or a field without a value; its fields are
-                                  identities, clusters, namespaces, ports, hosts, addresses, methods, paths
+                                  identities, clusters, namespaces, ports, hosts, addresses, methods, paths, headers
                           except:
                             nullable: true
                             description: >-
@@ -593,6 +725,7 @@ spec:
                               ports: *ports
                               methods: *methods
                               paths: *paths
+                              headers: *headers
                               token: *token
                             x-kubernetes-preserve-unknown-fields: true
                             x-kubernetes-validations: &exceptionRules
@@ -606,10 +739,11 @@ spec:
                                   + (has(self.addresses) ? 1 : 0)
                                   + (has(self.methods) ? 1 : 0)
                                   + (has(self.paths) ? 1 : 0)
+                                  + (has(self.headers) ? 1 : 0)
                                   + (has(self.token) ? 1 : 0)
                                 message: >-
                                   has an unknown field, or a field without a value; its fields are
-                                  identities, clusters, namespaces, ports, hosts, addresses, methods, paths, token
+                                  identities, clusters, namespaces, ports, hosts, addresses, methods, paths, headers, token
                               - rule: >-
                                   size(dyn(self)) > 0
                                 message: >-
@@ -654,14 +788,14 @@ spec:
                               except is beside exceptAny; make it an item of exceptAny
                           - rule: >-
                               has(self.http)
-                              || !(has(self.except) && (has(self.except.methods) || has(self.except.paths) || has(self.except.token))
-                              || has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods) || has(e.paths) || has(e.token)))
+                              || !(has(self.except) && (has(self.except.methods) || has(self.except.paths) || has(self.except.headers) || has(self.except.token))
+                              || has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods) || has(e.paths) || has(e.headers) || has(e.token)))
                             message: >-
                               an exception with methods, paths or a token needs deny.http
                           - rule: >-
-                              !has(self.http) || has(self.http.methods) || has(self.http.paths)
-                              || has(self.except) && (has(self.except.methods) || has(self.except.paths) || has(self.except.token))
-                              || has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods) || has(e.paths) || has(e.token))
+                              !has(self.http) || has(self.http.methods) || has(self.http.paths) || has(self.http.headers)
+                              || has(self.except) && (has(self.except.methods) || has(self.except.paths) || has(self.except.headers) || has(self.except.token))
+                              || has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods) || has(e.paths) || has(e.headers) || has(e.token))
                             message: >-
                               http needs methods or paths, unless an exception has methods, paths or a token
                     x-kubernetes-preserve-unknown-fields: true

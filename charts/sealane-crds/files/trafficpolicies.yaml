@@ -54,7 +54,8 @@ spec:
                     (has(self.targetRef) ? 1 : 0) + (has(self.clusters) ? 1 : 0) + (has(self.spillBelowHealthyPercent) ? 1 : 0)
                     + (has(self.affinity) ? 1 : 0) + (has(self.retries) ? 1 : 0) + (has(self.circuitBreaker) ? 1 : 0)
                     + (has(self.rateLimit) ? 1 : 0) + (has(self.faults) ? 1 : 0) + (has(self.failoverOnErrors) ? 1 : 0)
-                  message: "has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent, failoverOnErrors, affinity, retries, circuitBreaker, rateLimit, faults"
+                    + (has(self.maxBodyBytes) ? 1 : 0) + (has(self.bufferBodyBytes) ? 1 : 0) + (has(self.compression) ? 1 : 0)
+                  message: "has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent, failoverOnErrors, affinity, retries, circuitBreaker, rateLimit, faults, maxBodyBytes, bufferBodyBytes, compression"
                 - rule: >-
                     self.targetRef.kind == 'ServiceImport'
                     || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters) > 0)
@@ -67,9 +68,16 @@ spec:
                     self.targetRef.kind != 'Gateway'
                     || has(self.rateLimit) && size(dyn(self)) == 2 && !has(self.targetRef.port) && !has(self.targetRef.sectionName)
                   message: a policy for a Gateway takes only rateLimit, and applies to all its listeners
+                - rule: >-
+                    self.targetRef.kind.endsWith('Route') || !(has(self.maxBodyBytes) || has(self.bufferBodyBytes) || has(self.compression))
+                  message: maxBodyBytes, bufferBodyBytes and compression need a route of a Gateway as the target
+                - rule: >-
+                    !self.targetRef.kind.endsWith('Route') || !(has(self.targetRef.port) || has(self.affinity) || has(self.retries)
+                    || has(self.circuitBreaker) || has(self.faults) || has(self.failoverOnErrors))
+                  message: a policy for a route takes rateLimit, maxBodyBytes, bufferBodyBytes and compression, and no port
               properties:
                 targetRef:
-                  description: The called Service, ServiceImport or Gateway, in the policy's namespace.
+                  description: The called Service, ServiceImport or Gateway, or a route of a Gateway, in the policy's namespace.
                   type: object
                   required: [kind, name]
                   x-kubernetes-preserve-unknown-fields: true
@@ -82,19 +90,19 @@ spec:
                     - rule: (self.kind == 'ServiceImport') == (has(self.group) && self.group == 'multicluster.x-k8s.io')
                       message: a ServiceImport needs the group multicluster.x-k8s.io, and a Service an empty group
                     - rule: >-
-                        !has(self.group) || (self.kind == 'Gateway') == (self.group == 'gateway.networking.k8s.io')
-                      message: a Gateway, and only a Gateway, has the group gateway.networking.k8s.io
+                        !has(self.group) || (self.kind in ['Gateway', 'HTTPRoute', 'GRPCRoute']) == (self.group == 'gateway.networking.k8s.io')
+                      message: a Gateway or a route, and only these, has the group gateway.networking.k8s.io
                   properties:
                     group:
-                      description: The API group. It is empty for a Service, multicluster.x-k8s.io for a ServiceImport, and gateway.networking.k8s.io for a Gateway.
+                      description: The API group. It is empty for a Service, multicluster.x-k8s.io for a ServiceImport, and gateway.networking.k8s.io for a Gateway or a route.
                       type: string
                       maxLength: 32
                       pattern: '^(core|multicluster\.x-k8s\.io|gateway\.networking\.k8s\.io)?$'
-                    kind: {description: The kind of the target., type: string, enum: [Service, ServiceImport, Gateway]}
-                    name: {description: The name of the target., type: string, minLength: 1, maxLength: 63}
+                    kind: {description: The kind of the target., type: string, enum: [Service, ServiceImport, Gateway, HTTPRoute, GRPCRoute]}
+                    name: {description: The name of the target., type: string, minLength: 1, maxLength: 253}
                     namespace: {description: "The target's namespace. If set, it must be the policy's own namespace.", type: string, minLength: 1, maxLength: 63}
                     port: {description: The number of one port of the target., type: integer, minimum: 1, maximum: 65535}
-                    sectionName: {description: The name of one port of the target., type: string, minLength: 1, maxLength: 63}
+                    sectionName: {description: "The name of one port of the target, or of one rule of a route.", type: string, minLength: 1, maxLength: 253}
                 clusters:
                   description: The order and the weights of clusters. Clusters that no entry names come last.
                   type: array
@@ -157,7 +165,8 @@ spec:
                         - rule: >-
                             size(dyn(self)) ==
                             (has(self.name) ? 1 : 0) + (has(self.maxAgeSeconds) ? 1 : 0) + (has(self.secure) ? 1 : 0)
-                          message: "has an unknown field; its fields are name, maxAgeSeconds, secure"
+                            + (has(self.path) ? 1 : 0) + (has(self.domain) ? 1 : 0) + (has(self.sameSite) ? 1 : 0)
+                          message: "has an unknown field; its fields are name, maxAgeSeconds, secure, path, domain, sameSite"
                       properties:
                         name: {description: The name of the cookie., type: string, pattern: '^[-A-Za-z0-9!#$%&''*+.^_`|~]+$'}
                         maxAgeSeconds:
@@ -166,6 +175,9 @@ spec:
                           minimum: 1
                           maximum: 4294967295
                         secure: {description: Whether the cookie has the attribute Secure. The default is false., type: boolean}
+                        path: {description: The attribute Path. The default is /., type: string, maxLength: 1024, pattern: '^/[!-:<-~]*$'}
+                        domain: {description: The attribute Domain., type: string, maxLength: 253, pattern: '^[-A-Za-z0-9.]+$'}
+                        sameSite: {description: The attribute SameSite. None needs secure., type: string, enum: [Strict, Lax, None]}
                     header: {description: The name of a header., type: string, pattern: '^[-A-Za-z0-9!#$%&''*+.^_`|~]+$'}
                     clientAddress: {description: Whether the client's address chooses the endpoint., type: boolean}
                 retries:
@@ -240,6 +252,34 @@ spec:
                   properties:
                     requestsPerSecond: {description: The limit for all callers together., type: integer, minimum: 1, maximum: 4294967295}
                     perCaller: {description: "The limit for each caller's identity. For a Gateway, the limit applies to each client address instead.", type: integer, minimum: 1, maximum: 4294967295}
+                maxBodyBytes: {description: "For a route, the size limit of a request's body.", type: integer, format: int64, minimum: 0}
+                bufferBodyBytes:
+                  description: For a route, the size up to which a body without a declared length is buffered and gets one. A larger one is refused.
+                  type: integer
+                  minimum: 1
+                  maximum: 8388608
+                compression:
+                  description: For a route, the compression of responses.
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                  x-kubernetes-validations:
+                    - rule: >-
+                        size(dyn(self)) == (has(self.algorithms) ? 1 : 0) + (has(self.minBytes) ? 1 : 0) + (has(self.contentTypes) ? 1 : 0)
+                      message: "has an unknown field; its fields are algorithms, minBytes, contentTypes"
+                  properties:
+                    algorithms:
+                      description: The codings, the preferred one first. The default is zstd and gzip. An empty list turns compression off.
+                      type: array
+                      maxItems: 2
+                      x-kubernetes-list-type: atomic
+                      items: {type: string, enum: [zstd, gzip]}
+                    minBytes: {description: A response that declares a smaller length is not compressed. The default is 1024., type: integer, minimum: 0, maximum: 4294967295}
+                    contentTypes:
+                      description: The media types. The default is the usual text formats.
+                      type: array
+                      maxItems: 64
+                      x-kubernetes-list-type: atomic
+                      items: {type: string, maxLength: 255}
                 faults:
                   description: Injected delays and errors.
                   type: object

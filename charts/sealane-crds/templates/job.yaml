@@ -96,9 +96,7 @@ spec:
       volumes:
         - name: crds
           configMap: {name: sealane-crds}
-      {{- with .Values.job.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      nodeSelector: {{- merge dict (.Values.job.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
       {{- with .Values.job.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

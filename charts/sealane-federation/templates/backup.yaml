@@ -51,6 +51,7 @@ spec:
           {{- with .Values.image.pullSecrets }}
           imagePullSecrets: {{- toYaml . | nindent 12 }}
           {{- end }}
+          nodeSelector: {kubernetes.io/os: linux}
           containers:
             - name: backup
               image: {{ include "sealane.image" . }}

@@ -209,9 +209,7 @@ spec:
         - name: state
           emptyDir: {}
         {{- end }}
-      {{- with .Values.servers.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      nodeSelector: {{- merge dict (.Values.servers.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
       {{- with .Values.servers.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

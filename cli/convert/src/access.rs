@@ -9,16 +9,19 @@ use crate::inventory::Inventory;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
 use crate::rule_spec::rule_spec;
-use crate::scope::PodScope;
+use crate::scope::{GatewayScope, PodScope};
 use crate::scope_index::ScopeIndex;
+use sealane_route::access::RuleAction;
 use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
-use sealane_route::spec::{AccessPolicySpec, MAX_LIST_ITEMS, PodMtlsMode, to_json};
+use sealane_route::spec::{AccessPolicySpec, MAX_LIST_ITEMS, PodMtlsMode, TargetRef, to_json};
 use serde_json::Value;
 
 /// The most rules of one source, which may multiply its callers by its operations.
 pub(crate) const MAX_RULES: usize = 1024;
 /// An empty list of rules is invalid, so a policy that admits nobody names this identity. No cluster can have its domain.
 const NOBODY: &str = "spiffe://nobody.invalid/nobody";
+/// The same for a Gateway. No client has this address.
+const NO_ADDRESS: &str = "0.0.0.0/32";
 pub(crate) const MISSING_PORTS: &str = "a rule for requests needs the pods' HTTP ports: add their Service to the input, and their \
     Deployment if the Service's targetPort is a name";
 
@@ -131,13 +134,23 @@ impl<'a> AccessPolicy<'a> {
     }
 
     fn manifests(&self, inventory: &Inventory<'_>) -> Vec<Value> {
-        let nobody = [AccessRule::for_identities(vec![NOBODY.to_owned()])];
-        let rules = if self.rules.is_empty() { &nobody[..] } else { &self.rules };
+        let gateway = self.scope.gateway.as_ref();
+        let rules = match gateway {
+            None if self.rules.is_empty() => vec![AccessRule::for_identities(vec![NOBODY.to_owned()])],
+            None => self.rules.clone(),
+            Some(_) if self.rules.is_empty() => {
+                vec![AccessRule {
+                    addresses: Vec::from_iter(NO_ADDRESS.parse().ok()),
+                    ..AccessRule::default()
+                }]
+            }
+            Some(gateway) => self.rules.iter().map(|rule| without_all_ports(rule, gateway)).collect(),
+        };
         let spec = |rules: &[AccessRule]| AccessPolicySpec {
             mode: self.is_audit.then_some(PolicyMode::Audit),
             // Only Strict keeps plaintext callers from bypassing allow rules.
-            mtls: self.is_restrictive().then_some(PodMtlsMode::Strict),
-            rules: Some(rules.iter().map(rule_spec).collect()),
+            mtls: (self.is_restrictive() && gateway.is_none()).then_some(PodMtlsMode::Strict),
+            rules: Some(rules.iter().map(|rule| rule_spec(rule, gateway.is_some())).collect()),
             ..AccessPolicySpec::default()
         };
         rules
@@ -147,15 +160,37 @@ impl<'a> AccessPolicy<'a> {
     }
 }
 
+/// A rule that names all ports of a Gateway should also hold for the listeners that it gets later.
+fn without_all_ports(rule: &AccessRule, gateway: &GatewayScope) -> AccessRule {
+    let mut rule = rule.clone();
+    if gateway.http_ports.iter().chain(&gateway.tcp_ports).all(|port| rule.has_port(*port)) {
+        rule.ports.clear();
+    }
+    if let RuleAction::Deny { exceptions } = &mut rule.action {
+        exceptions.iter_mut().filter(|it| it.is_http()).for_each(|it| *it = without_all_ports(it, gateway));
+    }
+    rule
+}
+
 fn policy_manifest(
     inventory: &Inventory<'_>,
     source: &InputObject,
     scope: &PodScope,
     spec: AccessPolicySpec,
 ) -> Value {
-    let spec = to_json(&AccessPolicySpec { pod_selector: Some(scope.selector()), ..spec });
     let namespace = scope.namespace.as_ref().unwrap_or(&inventory.options.agent_namespace);
-    manifest(SEALANE_VERSION, "AccessPolicy", (namespace, &source.name), spec)
+    let (name, spec) = match &scope.gateway {
+        None => (source.name.clone(), AccessPolicySpec { pod_selector: Some(scope.selector()), ..spec }),
+        Some(GatewayScope { name, .. }) => {
+            let target = TargetRef {
+                kind: Some("Gateway".to_owned()),
+                name: Some(name.clone()),
+                ..TargetRef::default()
+            };
+            (format!("{}-{name}", source.name), AccessPolicySpec { target_ref: Some(target), ..spec })
+        }
+    };
+    manifest(SEALANE_VERSION, "AccessPolicy", (namespace, &name), to_json(&spec))
 }
 
 #[derive(Debug, Default)]
@@ -260,7 +295,9 @@ impl<'a> AccessPolicies<'a> {
 fn finish_policy(policy: &mut AccessPolicy<'_>, inventory: &Inventory<'_>) -> Vec<Value> {
     policy.rules.dedup();
     if let Some(manifests) = policy.validated_manifests(inventory) {
-        if policy.is_restrictive() && !policy.rules.iter().all(|rule| rule.is_deny() || rule.names_callers())
+        if policy.is_restrictive()
+            && policy.scope.gateway.is_none()
+            && !policy.rules.iter().all(|rule| rule.is_deny() || rule.names_callers())
         {
             policy.field.warn("gets mtls: Strict, so plaintext callers are refused");
         }

@@ -56,7 +56,10 @@ pub(crate) fn warn_of_excluded_ports(inventory: &Inventory<'_>, policies: &Scope
 impl PodScope {
     /// Warns of a selector that matches no workload. If the input has none, the selectors of its Services stand for the pods' labels.
     pub(crate) fn warn_if_unmatched(&self, field: &Field<'_>, inventory: &Inventory<'_>) {
-        if self.labels.is_empty() && self.expressions.is_empty() || field.object.has_errors() {
+        if self.gateway.is_some()
+            || self.labels.is_empty() && self.expressions.is_empty()
+            || field.object.has_errors()
+        {
             return;
         }
         let is_matched = match inventory.workloads(self.namespace.as_deref()).next() {

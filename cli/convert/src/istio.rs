@@ -33,11 +33,13 @@ fn check_host(host: &Field<'_>) {
 
 pub(crate) fn convert(output: &mut Output<'_>) {
     let destination_rules = DestinationRules::read(output);
-    let gateways = output.inventory.options.converts_gateways.then(|| gateway::convert(output));
+    let mut gateway_pods = targets::GatewayPods::default();
+    let gateways =
+        output.inventory.options.converts_gateways.then(|| gateway::convert(output, &mut gateway_pods));
     virtual_service::convert(output, gateways.as_ref());
     destination_rules.apply(output);
     let configs = MeshConfig::read_all(output.inventory);
-    authorization::convert(output, &ExtensionProviders::new(&configs));
+    authorization::convert(output, &ExtensionProviders::new(&configs), &gateway_pods);
     peer_authentication::convert(output);
     if output.inventory.options.converts_egress {
         egress::convert(output, &configs);

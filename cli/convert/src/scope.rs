@@ -16,11 +16,21 @@ pub(crate) struct PodScope {
     pub(crate) namespace: Option<String>,
     pub(crate) labels: Labels,
     pub(crate) expressions: Vec<Value>,
+    /// Set if the policy applies to a Gateway instead of pods.
+    pub(crate) gateway: Option<GatewayScope>,
+}
+
+/// A Gateway that takes over the policies of Istio's gateway pods.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct GatewayScope {
+    pub(crate) name: String,
+    pub(crate) http_ports: Vec<u16>,
+    pub(crate) tcp_ports: Vec<u16>,
 }
 
 impl PodScope {
     pub(crate) fn new(namespace: &str, labels: Labels) -> Self {
-        PodScope { namespace: Some(namespace.to_owned()), labels, expressions: Vec::new() }
+        PodScope { namespace: Some(namespace.to_owned()), labels, ..PodScope::default() }
     }
 
     /// The value of `spec.podSelector`.
@@ -31,7 +41,8 @@ impl PodScope {
     pub(crate) fn may_overlap(&self, other: &PodScope) -> bool {
         #[cfg(test)]
         crate::tests::scale::count_comparison();
-        self.namespace.as_ref().zip(other.namespace.as_ref()).is_none_or(|(own, others)| own == others)
+        self.gateway == other.gateway
+            && self.namespace.as_ref().zip(other.namespace.as_ref()).is_none_or(|(own, others)| own == others)
             && self
                 .labels
                 .iter()
@@ -40,7 +51,8 @@ impl PodScope {
 
     /// Whether this scope is known to have every pod of `other`.
     pub(crate) fn covers(&self, other: &PodScope) -> bool {
-        (self.namespace.is_none() || self.namespace == other.namespace)
+        self.gateway == other.gateway
+            && (self.namespace.is_none() || self.namespace == other.namespace)
             && selects(&self.labels, &other.labels)
             && self.expressions.iter().all(|expression| other.expressions.contains(expression))
     }
@@ -54,7 +66,7 @@ impl PodScope {
             self.expressions.iter().chain(&other.expressions).cloned().partition(is_decided);
         let namespace = self.namespace.clone().or_else(|| other.namespace.clone());
         (self.may_overlap(other) && decided.iter().all(|expression| expression_matches(expression, &labels)))
-            .then_some(PodScope { namespace, labels, expressions })
+            .then_some(PodScope { namespace, labels, expressions, gateway: self.gateway.clone() })
     }
 
     /// Scopes that together have the pods outside `other`, which must have no expressions. `None` if they would have to leave out a
@@ -74,7 +86,8 @@ impl PodScope {
 
     /// Whether the scope has a pod with this namespace and exactly these labels.
     pub(crate) fn selects(&self, pod: &PodScope) -> bool {
-        (self.namespace.is_none() || self.namespace == pod.namespace)
+        self.gateway.is_none()
+            && (self.namespace.is_none() || self.namespace == pod.namespace)
             && selects(&self.labels, &pod.labels)
             && self.expressions.iter().all(|it| expression_matches(it, &pod.labels))
     }

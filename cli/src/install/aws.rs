@@ -5,7 +5,7 @@
 
 use super::membership::get_optional;
 use super::release::{ChartRelease, load_balancer_services};
-use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
+use crate::k8s::tools::{KubectlCluster, ProgramFailure};
 use anyhow::Result;
 use sealane_client::output::print_progress;
 use serde_json::{Map, Value, json};
@@ -80,6 +80,19 @@ impl AwsPlatform {
         Ok(Some(added))
     }
 
+    /// The chart value `ingress.loadBalancer.annotations`, given the annotations of the east-west gateways' load balancer.
+    pub(super) fn ingress_annotations(self, of_gateways: &MetadataMap) -> MetadataMap {
+        let mut annotations = self.defaults(&MetadataMap::new());
+        if of_gateways.get(SCHEME).is_none_or(|scheme| scheme != "internet-facing") {
+            annotations.insert(SCHEME.to_owned(), json!("internal"));
+        }
+        // Address lists and the limits for each source need the client's address.
+        if let Some(attributes) = annotations.get_mut(TARGET_GROUP_ATTRIBUTES) {
+            *attributes = json!("preserve_client_ip.enabled=true");
+        }
+        annotations
+    }
+
     /// The default annotations of a new load balancer, except those that the user sets.
     fn defaults(self, stated: &MetadataMap) -> MetadataMap {
         let has_nlb = self.has_nlb_controller();
@@ -138,24 +151,28 @@ pub(super) fn is_load_balancer_address(address: &str) -> bool {
     address.contains(".elb.") && address.contains(".amazonaws.com")
 }
 
-/// Adds missing labels to Sealane's namespace. Only warns if the user lacks permission: the installation works without them.
-pub(super) async fn label_namespace(cluster: &KubectlCluster, labels: &MetadataMap) -> Result<()> {
+/// Adds missing labels to a namespace. Only warns if the user lacks permission: the installation works without them.
+pub(super) async fn label_namespace(
+    cluster: &KubectlCluster,
+    name: &str,
+    labels: &MetadataMap,
+) -> Result<()> {
     if labels.is_empty() {
         return Ok(());
     }
-    let namespace = cluster.get(&["namespace", NAMESPACE]).await?;
+    let namespace = cluster.get(&["namespace", name]).await?;
     for (key, value) in
         labels.iter().filter(|(key, _)| namespace["metadata"]["labels"][key.as_str()].is_null())
     {
         let label = format!("{key}={}", value.as_str().unwrap_or_default());
-        match cluster.kubectl(&["label", "namespace", NAMESPACE, &label], b"").await {
+        match cluster.kubectl(&["label", "namespace", name, &label], b"").await {
             Err(error)
                 if error
                     .downcast_ref::<ProgramFailure>()
                     .is_some_and(|e| e.stderr.contains("(Forbidden)")) =>
             {
                 print_progress(&format!(
-                    "  warning: you lack permission to label the namespace {NAMESPACE} with {label}. Until \
+                    "  warning: you lack permission to label the namespace {name} with {label}. Until \
                      an administrator does, upgrades interrupt calls"
                 ));
             }

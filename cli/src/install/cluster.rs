@@ -12,8 +12,8 @@ use super::steps::{ensure_namespace, step};
 use super::{admission, cidr_overlap, crds, dns_setup, expose, ingress, lanes, orphaned_gateways, rollout};
 use crate::install::cluster_add::{self, AddArgs, JoinValues};
 use crate::k8s::hub::ServerAccess;
-use crate::k8s::tools::KubectlCluster;
 use crate::k8s::tools::selector;
+use crate::k8s::tools::{KubectlCluster, NAMESPACE};
 use anyhow::{Context, Result, bail};
 use sealane_client::output::{self, OutputFormat, print_progress};
 use sealane_core::name::NetworkName;
@@ -89,11 +89,11 @@ pub(super) async fn run(
     }
     step("install the CRDs", async {
         ensure_namespace(&cluster).await?;
-        aws::label_namespace(&cluster, &labels).await?;
+        aws::label_namespace(&cluster, NAMESPACE, &labels).await?;
         crds::release_for(&release).install(&json!({})).await
     })
     .await?;
-    ingress::prepare(&cluster, args.ingress_namespaces.as_ref()).await?;
+    ingress::prepare(&cluster, args.ingress_namespaces.as_ref(), &labels).await?;
     let orphans = step("install the agent and the gateways", async {
         let orphans = orphaned_gateways::find(&cluster).await?;
         release.install(&values).await.map(|()| orphans)
@@ -196,6 +196,7 @@ async fn configure_load_balancer(
     let Some(annotations) = step("configure the gateways' load balancer", annotations).await? else {
         return Ok(MetadataMap::new());
     };
+    ingress::set_load_balancer_defaults(aws.ingress_annotations(&annotations), values);
     merge_values(json!({"gateway": {"service": {"annotations": annotations}}}), values);
     if values["gateway"]["lingerSeconds"].is_null() {
         values["gateway"]["lingerSeconds"] = json!(aws::GATEWAY_LINGER_SECONDS);

@@ -1,5 +1,6 @@
 //! Prepares a cluster for `--ingress-namespaces`.
 
+use super::aws::{self, MetadataMap};
 use super::steps::ensure_named_namespace;
 use crate::k8s::tools::KubectlCluster;
 use anyhow::Result;
@@ -15,12 +16,33 @@ pub(super) fn chart_value(namespaces: &IngressNamespaces) -> Value {
     }
 }
 
-/// Creates the missing namespaces, in which the chart creates Roles. Warns if the chart cannot create its GatewayClass.
-pub(super) async fn prepare(cluster: &KubectlCluster, namespaces: Option<&IngressNamespaces>) -> Result<()> {
+/// Sets and prints the annotations of the Gateways' new load balancers, if the cluster runs Gateways and has none yet.
+pub(super) fn set_load_balancer_defaults(annotations: MetadataMap, values: &mut Value) {
+    let ingress = &values["ingress"];
+    if ingress["namespaces"].get(0).is_none() || !ingress["loadBalancer"].is_null() {
+        return;
+    }
+    output::print_progress(
+        "  new load balancers of Gateways get these annotations (chart value ingress.loadBalancer):",
+    );
+    for (key, value) in &annotations {
+        output::print_progress(&format!("    {key}: {value}"));
+    }
+    values["ingress"]["loadBalancer"] = json!({"annotations": annotations});
+}
+
+/// Creates the missing namespaces, in which the chart creates Roles, and adds the labels for readiness gates.
+/// Warns if the chart cannot create its GatewayClass.
+pub(super) async fn prepare(
+    cluster: &KubectlCluster,
+    namespaces: Option<&IngressNamespaces>,
+    labels: &MetadataMap,
+) -> Result<()> {
     let Some(namespaces) = namespaces else { return Ok(()) };
     if let IngressNamespaces::Listed(names) = namespaces {
         for name in names {
             ensure_named_namespace(cluster, name.as_str()).await?;
+            aws::label_namespace(cluster, name.as_str(), labels).await?;
         }
     }
     let find = ["get", "crd/gatewayclasses.gateway.networking.k8s.io", "--ignore-not-found", "--output=name"];

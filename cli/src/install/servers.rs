@@ -10,7 +10,7 @@ use super::release::ChartRelease;
 use super::steps::{ensure_namespace, step};
 use super::{crds, membership, rollout};
 use crate::k8s::hub::HubCluster;
-use crate::k8s::tools::KubectlCluster;
+use crate::k8s::tools::{KubectlCluster, NAMESPACE};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use sealane_client::output::print_progress;
@@ -110,7 +110,7 @@ async fn install(args: InstallArgs) -> Result<()> {
     }
     step("install the CRDs", async {
         ensure_namespace(&cluster).await?;
-        aws::label_namespace(&cluster, &labels).await?;
+        aws::label_namespace(&cluster, NAMESPACE, &labels).await?;
         crds::for_servers(&release).await
     })
     .await?;

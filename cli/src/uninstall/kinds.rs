@@ -39,7 +39,8 @@ pub(super) const WITH_ROUTE_STATUS: [Kind; 8] = [
 pub(super) const WITH_GATEWAY_STATUS: [Kind; 4] =
     [Kind::GatewayClass, Kind::Gateway, Kind::ListenerSet, Kind::BackendTlsPolicy];
 /// What the agents create for a Gateway beside its Service.
-pub(super) const GATEWAY_WORKLOADS: [Kind; 2] = [Kind::Deployment, Kind::ServiceAccount];
+pub(super) const GATEWAY_WORKLOADS: [Kind; 3] =
+    [Kind::Deployment, Kind::ServiceAccount, Kind::PodDisruptionBudget];
 
 /// The objects that `sealane uninstall` finds by name, each with the check that Sealane owns it.
 pub(super) const FIXED_NAME_OBJECTS: [(Kind, &str, OwnershipCheck); 6] = [

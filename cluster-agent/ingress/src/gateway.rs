@@ -117,6 +117,8 @@ fn workload(
         service_type: parameters.service.r#type,
         external_traffic_policy: parameters.service.external_traffic_policy,
         service_annotations: parameters.service.annotations,
+        health_port: parameters.service.health_port,
+        patch: parameters.patch,
     };
     Ok(Workload { settings: parameters.proxy, infrastructure })
 }

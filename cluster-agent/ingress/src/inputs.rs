@@ -4,6 +4,7 @@ use sealane_core::kind::Kind;
 use sealane_core::model::service::Port;
 use sealane_core::name::Namespace;
 use sealane_route::object::{ObjectKey, RoutingObject, Target};
+use sealane_route::rule_policy::RulePolicy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -131,6 +132,9 @@ pub type RouteChanges = BTreeMap<ObjectKey, Option<Arc<RoutingObject>>>;
 pub trait ClusterFacts {
     /// The routes that have a Gateway or a ListenerSet as a parent. An unchanged route keeps its pointer.
     fn routes(&self) -> Vec<Arc<RoutingObject>>;
+
+    /// The valid TrafficPolicies for a route, each with the name of the rule that it is limited to.
+    fn rule_policies(&self, route: &ObjectKey) -> Vec<(Option<String>, RulePolicy)>;
 
     /// The labels of a namespace, with `kubernetes.io/metadata.name`.
     fn namespace_labels(&self, namespace: &str) -> BTreeMap<String, String>;

@@ -6,6 +6,7 @@
 //! - `gateway`, `listener`, `conflicts`, `references`: resolve a Gateway's listeners, ListenerSets, certificates and
 //!   grants.
 //! - `resolved_route`, `route_cache`, `attachment`: attach routes, and rebuild only the virtual hosts that changed.
+//! - `external_auth`: turns the filter `ExternalAuth` into a policy for its rule.
 //! - `backend_tls`, `reason`, `features`: BackendTLSPolicies; the reasons of conditions; the supported features.
 //!
 //! Invariant: no I/O, clock or randomness. A private key is only in the result of the Gateways that may use it.
@@ -13,6 +14,7 @@
 mod attachment;
 mod backend_tls;
 mod conflicts;
+mod external_auth;
 mod features;
 mod gateway;
 mod gateway_cache;
@@ -22,6 +24,7 @@ mod listener;
 pub mod objects;
 pub mod output;
 mod parameters;
+pub mod patch;
 mod reason;
 mod references;
 mod resolved_route;

@@ -1,10 +1,12 @@
 //! The result of a translation. A part that has not changed keeps its pointer, so that comparing two results is cheap.
 
 use crate::inputs::{IngressKind, ObjectName};
+use crate::patch::WorkloadPatch;
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use sealane_core::name::ServiceKey;
 use sealane_ingress::config::{BackendTls, GatewayConfig, VirtualHost, VirtualHostKey};
+use sealane_route::access::AccessPolicy;
 use sealane_route::compile::RouteCondition;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, Target};
@@ -27,6 +29,8 @@ pub struct Translation {
     pub statuses: BTreeMap<(IngressKind, ObjectName), Arc<ObjectStatus>>,
     /// The status of routes, for those of their parents that are Sealane's Gateways or ListenerSets.
     pub routes: OrdMap<ObjectKey, Arc<RouteStatus>>,
+    /// The policies that enforce the `ExternalAuth` filters of each route that has any.
+    pub external_auth: OrdMap<ObjectKey, Vec<Arc<AccessPolicy>>>,
 }
 
 /// One Gateway.
@@ -80,6 +84,10 @@ pub struct Infrastructure {
     pub external_traffic_policy: Option<String>,
     /// The Service's own annotations.
     pub service_annotations: BTreeMap<String, String>,
+    /// The Service's port for health checks. 0 omits it.
+    pub health_port: Option<u16>,
+    /// Other fields of the Service and the pods.
+    pub patch: WorkloadPatch,
 }
 
 /// The status of an object other than a route. Each kind uses only some fields.

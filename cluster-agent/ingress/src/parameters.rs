@@ -1,8 +1,9 @@
 //! The `parameters.yaml` of a Gateway or a GatewayClass.
 
+use crate::patch::{WorkloadPatch, merge};
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use sealane_core::net::cidr::Cidr;
+use sealane_ingress::peer_trust::PeerTrust;
 use sealane_ingress::settings::IngressSettings;
 use sealane_route::object::{read, without_nulls};
 use sealane_route::validation::{SpecError, ensure};
@@ -19,6 +20,7 @@ pub(crate) struct Parameters {
     pub(crate) replicas: Option<u16>,
     resources: Option<Resources>,
     pub(crate) service: ServiceParameters,
+    pub(crate) patch: WorkloadPatch,
     pub(crate) proxy: IngressSettings,
 }
 
@@ -36,6 +38,7 @@ pub(crate) struct ServiceParameters {
     pub(crate) r#type: Option<String>,
     pub(crate) annotations: BTreeMap<String, String>,
     pub(crate) external_traffic_policy: Option<String>,
+    pub(crate) health_port: Option<u16>,
 }
 
 /// Parses the text, and checks each field by itself. Fields that depend on each other are checked after the merge.
@@ -47,19 +50,9 @@ pub(crate) fn parse_document(text: &str) -> Result<Value, SpecError> {
     let document = if document.is_null() { json!({}) } else { without_nulls(&document) };
     let parameters: Parameters = read(&document, "parameters")?;
     parameters.check_workload()?;
+    parameters.patch.validate()?;
     check_settings(&parameters.proxy)?;
     Ok(document)
-}
-
-fn merge(base: &mut Value, overrides: &Value) {
-    match (base, overrides) {
-        (Value::Object(base), Value::Object(overrides)) => {
-            for (name, value) in overrides {
-                merge(base.entry(name.as_str()).or_insert(Value::Null), value);
-            }
-        }
-        (base, overrides) => *base = overrides.clone(),
-    }
 }
 
 fn quantity(value: &Value) -> Quantity {
@@ -116,10 +109,11 @@ impl Parameters {
 }
 
 fn check_settings(settings: &IngressSettings) -> Result<(), SpecError> {
-    for (at, range) in settings.trusted_proxies.iter().enumerate() {
-        let field = format!("parameters.proxy.trustedProxies[{at}]");
-        range.parse::<Cidr>().map_err(|reason| SpecError::new(field, reason))?;
-    }
+    PeerTrust::new(settings)?;
+    settings
+        .compression
+        .iter()
+        .try_for_each(|compression| compression.validate("parameters.proxy.compression"))?;
     for (name, value, range) in [
         ("maxConnections", settings.max_connections, 1..=10_000_000),
         ("maxConnectionsPerSource", settings.max_connections_per_source, 1..=10_000_000),

@@ -1,15 +1,19 @@
 //! A route with its backends resolved. It is kept until the route, or the result for one of its backends, changes.
 
 use crate::backend_tls::BackendTlsPolicies;
+use crate::external_auth::{authorizer_targets, take_external_auth};
 use crate::inputs::{ClusterFacts, CrossNamespaceRef, ObjectName};
 use crate::reason::{Cause, RESOLVED_REFS, Reason};
 use sealane_core::model::service::Protocol;
 use sealane_ingress::hostname::HostPattern;
+use sealane_ingress::path::normalize_match;
+use sealane_route::access::AccessPolicy;
 use sealane_route::compile::{RouteCondition, check_limit, resolve_rules};
 use sealane_route::kind::ObjectKind;
 use sealane_route::limits::{MAX_BYTES_PER_PARENT, MAX_MATCHES_PER_PORT, MAX_REGEXES_PER_PORT};
 use sealane_route::matches::RequestMatch;
 use sealane_route::object::{IMPORT_GROUP, RoutingObject, Target, TargetKind};
+use sealane_route::rule_policy::RulePolicy;
 use sealane_route::table::{Backend, Rule};
 use sealane_route::validation::{SpecError, ensure};
 use std::collections::BTreeSet;
@@ -67,7 +71,10 @@ pub(crate) struct ResolvedRoute {
     pub(crate) rules: Vec<Rule<Backend>>,
     pub(crate) resolved_refs: Option<RouteCondition>,
     pub(crate) usage: Usage,
+    pub(crate) external_auth: Vec<Arc<AccessPolicy>>,
     backends: Vec<CheckedBackend>,
+    authorizers: Vec<CheckedBackend>,
+    rule_policies: Vec<(Option<String>, RulePolicy)>,
 }
 
 fn check_backend(
@@ -138,33 +145,47 @@ impl ResolvedRoute {
                     TargetKind::Import => Backend::Import { service, port, cluster: None },
                 })
             };
-        let (mut rules, resolved_refs) = resolve_rules(object, &resolve);
+        let check = |(target, port): (Target, u16)| CheckedBackend {
+            result: check_backend(facts, policies, object, &target, port),
+            target,
+            port,
+        };
+        let (without_filters, external_auth) =
+            take_external_auth(object, |target, port| resolve(object, target, port).map(drop));
+        let (mut rules, resolved_refs) = resolve_rules(&without_filters, &resolve);
+        let rule_policies = facts.rule_policies(&object.meta.key);
         for rule in &mut rules {
             rule.server_names = Vec::new();
+            rule.matches.iter_mut().for_each(|matched| normalize_match(&mut matched.path));
+            let of_rule = rule_policies.iter().filter(|(name, _)| name.is_some() && *name == rule.name);
+            let of_route = rule_policies.iter().filter(|(name, _)| name.is_none());
+            rule.policies = of_rule.chain(of_route).map(|(_, policy)| policy.clone()).collect();
         }
         let references = object.rules().iter().flat_map(Rule::all_backends);
         let references: BTreeSet<_> =
             references.filter_map(|to| Some((to.target.as_ref().ok()?, to.port))).collect();
-        let backends = references.into_iter().map(|(target, port)| CheckedBackend {
-            target: target.clone(),
-            port,
-            result: check_backend(facts, policies, object, target, port),
-        });
+        let backends = references.into_iter().map(|(target, port)| check((target.clone(), port)));
         ResolvedRoute {
             object: Arc::clone(object),
             hostnames: hostnames(object),
             usage: Usage::of(&rules),
             rules,
-            resolved_refs,
+            resolved_refs: external_auth.unresolved.or(resolved_refs),
+            external_auth: external_auth.policies,
             backends: backends.collect(),
+            authorizers: authorizer_targets(object).map(check).collect(),
+            rule_policies,
         }
     }
 
-    /// Whether every backend still resolves as it did.
+    /// Whether every backend still resolves as it did, and the TrafficPolicies are unchanged.
     pub(crate) fn is_current(&self, facts: &dyn ClusterFacts, policies: &BackendTlsPolicies<'_>) -> bool {
-        self.backends
-            .iter()
-            .all(|old| check_backend(facts, policies, &self.object, &old.target, old.port) == old.result)
+        self.rule_policies == facts.rule_policies(&self.object.meta.key)
+            && self
+                .backends
+                .iter()
+                .chain(&self.authorizers)
+                .all(|old| check_backend(facts, policies, &self.object, &old.target, old.port) == old.result)
     }
 
     /// The backends and mirrors that exist and are permitted. One that a BackendTLSPolicy blocks is included, so that the policy gets a status.

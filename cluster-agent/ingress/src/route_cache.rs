@@ -11,6 +11,7 @@ use crate::output::{ParentConditions, RouteStatus};
 use crate::resolved_route::ResolvedRoute;
 use imbl::OrdMap;
 use sealane_ingress::hostname::HostPattern;
+use sealane_route::access::AccessPolicy;
 use sealane_route::compile::{RouteCondition, parent_conditions};
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{GatewayParentRef, ObjectKey, RoutingObject};
@@ -94,6 +95,7 @@ pub(crate) struct RouteCache {
     routes: HashMap<ObjectKey, CachedRoute>,
     by_hostname: HashMap<HostPattern, BTreeSet<ObjectKey>>,
     pub(crate) statuses: OrdMap<ObjectKey, Arc<RouteStatus>>,
+    pub(crate) external_auth: OrdMap<ObjectKey, Vec<Arc<AccessPolicy>>>,
 }
 
 impl RouteCache {
@@ -171,6 +173,9 @@ impl RouteCache {
         for hostname in route.hostnames.iter().flatten() {
             self.by_hostname.entry(hostname.clone()).or_default().insert(key.clone());
         }
+        if !route.external_auth.is_empty() {
+            self.external_auth.insert(key.clone(), route.external_auth.clone());
+        }
         self.routes.insert(key.clone(), CachedRoute { route: Arc::clone(&route), outcomes: Vec::new() });
         Some(route)
     }
@@ -178,6 +183,7 @@ impl RouteCache {
     fn remove(&mut self, key: &ObjectKey) {
         let Some(cached) = self.routes.remove(key) else { return };
         self.statuses.remove(key);
+        self.external_auth.remove(key);
         for hostname in cached.route.hostnames.iter().flatten() {
             let Some(keys) = self.by_hostname.get_mut(hostname) else { continue };
             keys.remove(key);

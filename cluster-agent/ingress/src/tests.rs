@@ -15,6 +15,7 @@ use sealane_core::time::Millis;
 use sealane_route::compile::RouteCondition;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, ObjectMetadata, RoutingObject, Target};
+use sealane_route::rule_policy::RulePolicy;
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -34,6 +35,10 @@ struct Facts {
 }
 
 impl ClusterFacts for Facts {
+    fn rule_policies(&self, _: &ObjectKey) -> Vec<(Option<String>, RulePolicy)> {
+        Vec::new()
+    }
+
     fn routes(&self) -> Vec<Arc<RoutingObject>> {
         self.routes.values().cloned().collect()
     }

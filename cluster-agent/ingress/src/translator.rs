@@ -99,6 +99,7 @@ impl Translator {
             unprovisioned,
             statuses: self.statuses.clone(),
             routes: self.routes.statuses.clone(),
+            external_auth: self.routes.external_auth.clone(),
         }
     }
 }

@@ -29,9 +29,24 @@ pub struct IngressPodArgs {
     /// A Secret in each Gateway's namespace with which --ingress-image is pulled. Repeat the option for several Secrets.
     #[arg(long = "ingress-pull-secret", value_name = "NAME", requires = "ingress_image")]
     pub pull_secrets: Vec<String>,
-    /// How long a stopping pod of a Gateway still accepts connections, so that its load balancer can remove it first.
-    #[arg(long = "ingress-linger", value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    /// How long a stopping pod of a Gateway still accepts connections, so that its load balancer can remove it first. A rollout
+    /// waits as long for the load balancer to add a new pod.
+    #[arg(long = "ingress-linger", value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub shutdown_delay: Duration,
+    /// The PriorityClass of the Gateways' pods.
+    #[arg(long = "ingress-priority-class", value_name = "NAME", requires = "ingress_image")]
+    pub priority_class: Option<String>,
+    /// An annotation of each new load balancer of a Gateway. Repeat the option for several annotations.
+    #[arg(long = "ingress-load-balancer-annotation", value_name = "KEY=VALUE", value_parser = parse_annotation)]
+    pub load_balancer_annotations: Vec<(String, String)>,
+    /// The `loadBalancerClass` of each new load balancer of a Gateway.
+    #[arg(long = "ingress-load-balancer-class", value_name = "CLASS")]
+    pub load_balancer_class: Option<String>,
+}
+
+fn parse_annotation(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 impl IngressPodArgs {
@@ -61,6 +76,7 @@ impl IngressPodArgs {
         let mut spec = json!({
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
+            "nodeSelector": {"kubernetes.io/os": "linux"},
             "terminationGracePeriodSeconds": self.shutdown_delay.as_secs() + DRAIN_TIMEOUT_S + EXIT_MARGIN_S,
             // The user is the image's, or the one that OpenShift assigns. This safe sysctl lets it bind ports 80 and 443.
             "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
@@ -69,6 +85,9 @@ impl IngressPodArgs {
         });
         if !pull_secrets.is_empty() {
             spec["imagePullSecrets"] = json!(pull_secrets);
+        }
+        if let Some(class) = &self.priority_class {
+            spec["priorityClassName"] = json!(class);
         }
         Some(spec)
     }

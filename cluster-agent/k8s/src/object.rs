@@ -23,7 +23,7 @@ pub fn api_resource(kind: Kind, version: &str) -> ApiResource {
 }
 
 /// An object whose kind is known only at run time.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct LenientObject {
     /// The object's metadata, without the timestamps of its `managedFields`.
     pub metadata: ObjectMeta,

@@ -116,7 +116,12 @@ fn request_conditions(rule: &AccessRule) -> Value {
         json!([token.issuer, BTreeSet::from_iter(&token.audiences), claims])
     });
     let authorizer = rule.authorizer.as_ref().map(|authorizer| authorizer.service.to_string());
-    json!([BTreeSet::from_iter(&rule.methods), paths, token, authorizer])
+    // A rule without conditions on headers keeps the digest that released agents compute.
+    let headers = rule.headers.iter().map(|header| json!([header.name, header.values, header.not_values]));
+    [json!(BTreeSet::from_iter(&rule.methods)), json!(paths), json!(token), json!(authorizer)]
+        .into_iter()
+        .chain(headers)
+        .collect()
 }
 
 fn hash(text: &str) -> u64 {
@@ -142,6 +147,7 @@ mod tests {
             name: name.to_owned(),
             mode,
             rules,
+            route: None,
         });
         digest(&policies.collect(), &[(PortName::parse("http").unwrap(), target_port)].into())
     }

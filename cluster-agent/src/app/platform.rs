@@ -150,6 +150,10 @@ impl AgentPlatform {
         }
     }
 
+    pub(super) fn kube_client(&self) -> Option<kube::Client> {
+        if let AgentPlatform::Kubernetes { client, .. } = self { Some(client.clone()) } else { None }
+    }
+
     /// The TokenReview client that authenticates ServiceAccount tokens.
     pub(super) fn reviews(&self) -> Option<TokenReviewClient> {
         let AgentPlatform::Kubernetes { client, .. } = self else { return None };

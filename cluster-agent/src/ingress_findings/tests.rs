@@ -195,3 +195,21 @@ fn a_listener_whose_certificate_lacks_a_host_name_is_reported() {
         "has no certificate for a.test in its listener http: that in Secret shop/tls is for other names";
     assert_eq!(causes(&["b.test"], "c.test"), [expected]);
 }
+
+#[test]
+fn trust_that_may_let_a_client_choose_its_address_is_reported() {
+    let name = ObjectName { namespace: "shop".to_owned(), name: "public".to_owned() };
+    for (settings, is_reported) in [
+        (r#"{"trustedProxies": ["10.0.0.0/8"]}"#, true),
+        (r#"{"trustedProxies": ["0.0.0.0/0"], "proxyProtocol": true}"#, true),
+        (r#"{"forwardedHeaderSources": ["::/0"]}"#, true),
+        (r#"{"forwardedHeaderSources": ["10.0.0.0/8"], "unlimitedSources": ["10.0.0.0/8"]}"#, false),
+        (r#"{"proxyProtocolSources": ["0.0.0.0/0"]}"#, false),
+    ] {
+        assert_eq!(
+            unsafe_trust(&name, &serde_json::from_str(settings).unwrap()).is_some(),
+            is_reported,
+            "{settings}"
+        );
+    }
+}

@@ -241,6 +241,8 @@ mod tests {
             backends: Vec::new(),
             timeouts: Default::default(),
             retry: None,
+            policies: Vec::new(),
+            session_persistence: None,
         };
         let matcher = RouteMatcher::new(PortRoutes { kind: ObjectKind::HttpRoute, rules: vec![rule] });
         let request =

@@ -19,8 +19,11 @@ use sealane_core::text::name_list;
 use sealane_core::time::Millis;
 use sealane_ingress::config::{BackendRoots, Listener, ListenerProtocol};
 use sealane_ingress::request::{NormalizedRequest, host_name};
+use sealane_ingress::route_policies::{GatewayAccess, ProtectedRules};
+use sealane_ingress::router::Handshake;
 use sealane_ingress::router::{Decision, ListenerRoutes, RequestAddress, Router, index_tables};
 use sealane_route::access::{AccessRestriction, AccessTable, OutsideClient};
+use sealane_route::matcher::MatchedRule;
 use sealane_route::matcher::RouteMatcher;
 use sealane_route::matches::{DescribedRequest, RouteRequest};
 use sealane_route::object::{Target, TargetKind};
@@ -52,8 +55,17 @@ pub(super) fn explain(
             Router::new(&gateway.config.listeners, tables.iter().map(|(key, tables)| (*key, tables)));
         match router.listener(url.port, &host).filter(|routes| accepts_scheme(&routes.listener, url)) {
             Some(routes) => gateways.push(
-                ListenerExplainer { model, name, gateway, router: &router, routes, url, host: &host }
-                    .explain(now),
+                ListenerExplainer {
+                    model,
+                    name,
+                    gateway,
+                    translation,
+                    router: &router,
+                    routes,
+                    url,
+                    host: &host,
+                }
+                .explain(now),
             ),
             None if model.sharing == ConfigSharing::NamesOnly || gateway.config.listeners.is_empty() => {}
             None => {
@@ -90,6 +102,7 @@ struct ListenerExplainer<'a> {
     model: TrafficModel<'a>,
     name: &'a ObjectName,
     gateway: &'a TranslatedGateway,
+    translation: &'a Translation,
     router: &'a Router,
     routes: &'a ListenerRoutes,
     url: &'a UrlRequest,
@@ -166,13 +179,26 @@ impl<'a> ListenerExplainer<'a> {
     }
 
     fn client_access(&self, request: &DescribedRequest) -> Vec<ClientAccess> {
-        let Ok(namespace) = self.name.namespace.parse() else { return Vec::new() };
-        let table = self.model.index.access_to_gateway(&namespace, &self.name.name);
+        let table = self.model.index.access_to_gateway_and_routes(self.name, self.translation);
+        let access = GatewayAccess::new(&table);
         let host = if self.routes.listener.protocol == ListenerProtocol::Tcp { "" } else { self.host };
         let client = OutsideClient { address: self.url.client, host: host.to_owned() };
         let restrictions = match self.is_http() {
-            true => table.predict_outside(&client, self.url.port, request),
-            false => connection_restrictions(&table, &client, self.url.port),
+            true => {
+                let protected = ProtectedRules::new(&access, self.routes, self.host);
+                let found = self
+                    .matched_rule(request)
+                    .map(|(routes, rule)| protected.applying(routes, rule, request));
+                let of_routes = found.iter().flatten().flat_map(|applying| {
+                    let rule = applying.matched().rule;
+                    access.rule_tables(applying.table.routes().kind, &rule.route, rule.index)
+                });
+                of_routes
+                    .chain([&access.own])
+                    .flat_map(|table| table.predict_outside(&client, self.url.port, request))
+                    .collect()
+            }
+            false => connection_restrictions(&access.own, &client, self.url.port),
         };
         let who = client.address.map_or_else(|| "outside clients".to_owned(), |address| address.to_string());
         let verdict = |restriction: Option<&AccessRestriction>| {
@@ -190,12 +216,15 @@ impl<'a> ListenerExplainer<'a> {
         if !self.is_http() {
             return self.routes.tables(self.host).next();
         }
-        let tls_listener = self.url.tls.then_some(self.routes.listener.name.as_str());
-        match self
-            .router
-            .decide(RequestAddress { port: self.url.port, tls_listener, host: self.host }, request)
+        self.matched_rule(request).map(|(table, _)| table)
+    }
+
+    fn matched_rule(&self, request: &DescribedRequest) -> Option<(&'a Arc<RouteMatcher>, MatchedRule<'a>)> {
+        let handshake =
+            if self.url.tls { Handshake::Listener(&self.routes.listener.name) } else { Handshake::Plaintext };
+        match self.router.decide(RequestAddress { port: self.url.port, handshake, host: self.host }, request)
         {
-            Decision::Rule { table, .. } => Some(table),
+            Decision::Rule { table, matched, .. } => Some((table, matched)),
             Decision::NoListener | Decision::Misdirected(_) | Decision::NoRule(_) => None,
         }
     }

@@ -241,6 +241,10 @@ fn access_policy(
     let mut description = vec![match &policy.target {
         PolicyTarget::Exit(name) => format!("applies to the callers of the exit {name}"),
         PolicyTarget::Gateway(name) => format!("applies to the clients of the Gateway {name}"),
+        PolicyTarget::Route { kind, name, rule } => {
+            let rule = rule.as_ref().map(|rule| format!("the rule {rule} of ")).unwrap_or_default();
+            format!("applies to the requests of {rule}the {} {name}", kind.as_str())
+        }
         PolicyTarget::AllGateways => "applies to the clients of all Gateways".to_owned(),
         _ if policy.selector.is_empty() => "applies to all pods".to_owned(),
         _ => format!("applies to the pods with {}", policy.selector),

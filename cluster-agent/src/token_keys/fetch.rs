@@ -1,4 +1,4 @@
-//! Fetches one key set over HTTPS, by OIDC discovery or from its URL.
+//! Fetches one key set by OIDC discovery, from its URL, or from the API server.
 //!
 //! Invariant: a direct connection goes to an address that was checked. The name is not resolved again, so DNS rebinding has no effect.
 
@@ -12,15 +12,15 @@ use sealane_jwt::{KeySet, MAX_KEY_SET_BYTES};
 use sealane_runtime::egress::{DnsCache, Egress, EgressTarget};
 use sealane_runtime::https::{ConnectFailure, HttpsClient, HttpsError};
 use sealane_runtime::native_roots::load_system_roots;
+use sealane_trust::oidc::{self, DiscoveryError};
 use sealane_trust::tls::TlsClientConfig;
 use sealane_trust::{pem, tls};
-use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+const CLUSTER_KEYS_PATH: &str = "/openid/v1/jwks";
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Behind a forward proxy, the agent's own DNS may never answer for outside names.
 const PROXIED_DNS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,23 +31,43 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct KeyFetcher {
     egress: Egress,
     allowed_ranges: Vec<Cidr>,
+    /// `None` outside Kubernetes.
+    api_server: Option<kube::Client>,
     /// Loaded by the first fetch without `caBundle`.
     system_roots: OnceCell<Arc<TlsClientConfig>>,
 }
 
 impl KeyFetcher {
     pub(crate) fn new(egress: Egress, allowed_ranges: Vec<Cidr>) -> Self {
-        KeyFetcher { egress, allowed_ranges, system_roots: OnceCell::new() }
+        KeyFetcher { egress, allowed_ranges, api_server: None, system_roots: OnceCell::new() }
+    }
+
+    pub(crate) fn with_api_server(self, api_server: Option<kube::Client>) -> Self {
+        KeyFetcher { api_server, ..self }
+    }
+
+    /// Asks with the agent's own credentials, because most API servers refuse anonymous requests. No policy chooses the URL.
+    async fn cluster_keys(&self) -> Result<String, KeyFetchError> {
+        let client = self.api_server.as_ref().ok_or(KeyFetchError::NoApiServer)?;
+        let request = http::Request::get(CLUSTER_KEYS_PATH).body(Vec::new()).expect("the path is valid");
+        let error = match timeout(RESPONSE_TIMEOUT, client.request_text(request)).await {
+            Ok(Ok(document)) => return usable_keys(document.as_bytes()),
+            Ok(Err(kube::Error::Api(status))) => RequestError::Status(status.code),
+            Ok(Err(_)) => RequestError::InvalidResponse,
+            Err(_) => RequestError::Timeout,
+        };
+        Err(KeyFetchError::Request(IssuerDocument::KeySet, error))
     }
 
     /// The source's usable public keys, as JSON.
     pub(super) async fn fetch(&self, source: &KeySource) -> Result<String, KeyFetchError> {
         let (client, uri) = match source {
             KeySource::Inline { jwks } => return usable_keys(jwks),
+            KeySource::Cluster => return self.cluster_keys().await,
             KeySource::Uri { uri, ca_bundle } => (self.client(ca_bundle.as_deref()).await?, uri.clone()),
             KeySource::Discovery { issuer, ca_bundle } => {
                 let client = self.client(ca_bundle.as_deref()).await?;
-                let url = format!("{}{DISCOVERY_PATH}", issuer.trim_end_matches('/'));
+                let url = oidc::discovery_url(issuer);
                 let response = self.get(&client, &url).await;
                 let document =
                     response.map_err(|error| KeyFetchError::Request(IssuerDocument::Discovery, error))?;
@@ -77,8 +97,9 @@ impl KeyFetcher {
     }
 
     async fn get(&self, client: &HttpsClient, url: &str) -> Result<Bytes, RequestError> {
-        let target = https_target(url).ok_or(RequestError::InvalidUrl)?;
-        let is_proxied = self.egress.proxy(&target).map_err(|_| RequestError::ForwardProxy)?.is_some();
+        let target = target_of(url).ok_or(RequestError::InvalidUrl)?;
+        let is_proxied =
+            target.tls && self.egress.proxy(&target).map_err(|_| RequestError::ForwardProxy)?.is_some();
         let lookup = DnsCache::system().resolve_fresh(&target.host, target.port);
         let lookup = timeout(if is_proxied { PROXIED_DNS_TIMEOUT } else { DNS_TIMEOUT }, lookup).await;
         let resolved = lookup.ok().and_then(Result::ok).unwrap_or_default();
@@ -88,7 +109,12 @@ impl KeyFetcher {
             address_filter::check_all(&resolved, &self.allowed_ranges)?;
             client.get(url).await
         } else {
-            client.get_from(url, address_filter::allowed_addresses(&resolved, &self.allowed_ranges)?).await
+            let addresses = address_filter::allowed_addresses(&resolved, &self.allowed_ranges)?;
+            if target.tls {
+                client.get_from(url, addresses).await
+            } else {
+                client.get_in_plaintext(url, &addresses).await
+            }
         };
         match response.map_err(|error| request_error(&error, is_proxied))? {
             (StatusCode::OK, body) => Ok(body),
@@ -98,9 +124,11 @@ impl KeyFetcher {
     }
 }
 
-fn https_target(url: &str) -> Option<EgressTarget> {
+/// Only a policy can name an `http` URL. That of a discovery document is always `https`.
+fn target_of(url: &str) -> Option<EgressTarget> {
     let uri: Uri = url.parse().ok()?;
-    let is_valid = uri.scheme_str() == Some("https") && !uri.authority()?.as_str().contains('@');
+    let is_valid =
+        matches!(uri.scheme_str(), Some("https" | "http")) && !uri.authority()?.as_str().contains('@');
     EgressTarget::from_uri(&uri).filter(|_| is_valid)
 }
 
@@ -121,20 +149,14 @@ fn request_error(error: &HttpsError, is_proxied: bool) -> RequestError {
 
 /// The `jwks_uri` of a discovery document. Its issuer must match exactly, as the `iss` of tokens must.
 fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, KeyFetchError> {
-    #[derive(Deserialize)]
-    struct DiscoveryDocument {
-        issuer: String,
-        jwks_uri: String,
-    }
-    let found: DiscoveryDocument =
-        serde_json::from_slice(document).map_err(|_| KeyFetchError::InvalidDiscovery)?;
-    if found.issuer == issuer {
-        Ok(found.jwks_uri)
-    } else if found.issuer.trim_end_matches('/') == issuer.trim_end_matches('/') {
-        Err(KeyFetchError::IssuerTrailingSlash)
-    } else {
-        Err(KeyFetchError::IssuerMismatch)
-    }
+    oidc::jwks_uri(document, issuer).map_err(|error| match error {
+        DiscoveryError::Malformed(_) => KeyFetchError::InvalidDiscovery,
+        DiscoveryError::OtherIssuer(other) if other.trim_end_matches('/') == issuer.trim_end_matches('/') => {
+            KeyFetchError::IssuerTrailingSlash
+        }
+        DiscoveryError::OtherIssuer(_) => KeyFetchError::IssuerMismatch,
+        DiscoveryError::BadUri(_) => KeyFetchError::Request(IssuerDocument::KeySet, RequestError::InvalidUrl),
+    })
 }
 
 fn usable_keys(document: &[u8]) -> Result<String, KeyFetchError> {

@@ -119,7 +119,7 @@ fn fetched_keys(statuses: &KeySetStatuses, id: &str) -> Option<SentKeys> {
 fn inline_keys(index: &ClusterIndex, id: &str) -> Option<SentKeys> {
     match index.policies.values().find_map(|policy| policy.key_sources.get(id))? {
         KeySource::Inline { jwks } => Some(SentKeys::Inline(jwks.as_slice().into())),
-        KeySource::Discovery { .. } | KeySource::Uri { .. } => None,
+        KeySource::Discovery { .. } | KeySource::Uri { .. } | KeySource::Cluster => None,
     }
 }
 

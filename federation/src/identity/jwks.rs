@@ -9,7 +9,7 @@ mod discovery;
 use discovery::JwksFetchError;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use sealane_core::state::IssuerKey;
+use sealane_trust::jws::KeySet;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ pub(crate) struct JwksSource {
 }
 
 /// The signing keys (JWKS) of an OIDC issuer.
-pub(crate) type IssuerKeySet = Arc<Vec<IssuerKey>>;
+pub(crate) type IssuerKeySet = Arc<KeySet>;
 
 /// The issuer's keys could not be fetched. The cause is only logged, because the caller is unauthenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +74,7 @@ enum JwksCacheAction {
 impl JwksCacheEntry {
     /// Decides whether to use the cached keys, wait for a running fetch, start a fetch or give up. `has_key` checks whether
     /// a key set contains the token's key.
-    fn step(&self, has_key: impl Fn(&[IssuerKey]) -> bool, now: Instant) -> JwksCacheAction {
+    fn step(&self, has_key: impl Fn(&KeySet) -> bool, now: Instant) -> JwksCacheAction {
         let within = |at: Instant, span| now.saturating_duration_since(at) < span;
         let cached = self.keys.as_ref();
         match cached {
@@ -104,7 +104,7 @@ impl JwksCache {
     pub(crate) async fn keys(
         &self,
         source: &JwksSource,
-        has_key: impl Fn(&[IssuerKey]) -> bool,
+        has_key: impl Fn(&KeySet) -> bool,
     ) -> Result<IssuerKeySet, JwksUnavailable> {
         let flight = {
             let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -136,7 +136,7 @@ impl JwksCache {
 
     /// Creates a cache that already holds these keys.
     #[cfg(test)]
-    pub(crate) fn with_keys(source: JwksSource, keys: Vec<IssuerKey>) -> Self {
+    pub(crate) fn with_keys(source: JwksSource, keys: KeySet) -> Self {
         let now = Instant::now();
         let entry =
             JwksCacheEntry { keys: Some((Arc::new(keys), now)), last_fetch: Some(now), in_flight: None };
@@ -156,14 +156,14 @@ impl JwksCache {
     fn finish_fetch(
         &self,
         source: &JwksSource,
-        fetched: Result<Vec<IssuerKey>, JwksFetchError>,
+        fetched: Result<KeySet, JwksFetchError>,
     ) -> Option<IssuerKeySet> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = entries.entry(source.clone()).or_default();
         entry.in_flight = None;
         match fetched {
             Ok(keys) => {
-                tracing::info!(issuer = source.url, keys = keys.len(), "fetched the keys of an issuer");
+                tracing::info!(issuer = source.url, "fetched the keys of an issuer");
                 let keys = Arc::new(keys);
                 entry.keys = Some((keys.clone(), Instant::now()));
                 Some(keys)

@@ -47,7 +47,7 @@ impl WebAuthFixture {
         let key = pair.public_key().as_ref().to_vec();
         let key = IssuerKey { kid: None, algorithm: SignatureAlgorithm::Es256, key };
         let source = JwksSource { url: ISSUER.to_owned(), authorities: Vec::new() };
-        let issuers = JwksCache::with_keys(source.clone(), vec![key]);
+        let issuers = JwksCache::with_keys(source.clone(), sealane_trust::jws::KeySet::of_stored(&[key]));
         WebAuthFixture {
             pair,
             authenticator: Arc::new(WebAuthenticator { config: config(), issuers, source }),

@@ -45,6 +45,7 @@ impl RolloutSupport {
             | Kind::Lease
             | Kind::ServiceAccount
             | Kind::Deployment
+            | Kind::PodDisruptionBudget
             | Kind::StatefulSet
             | Kind::DaemonSet
             | Kind::ClusterRole

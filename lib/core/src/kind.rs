@@ -122,6 +122,7 @@ kinds! {
     Lease: "Lease", "leases" in "coordination.k8s.io", ["v1"], Namespaced, Other;
     ServiceAccount: "ServiceAccount", "serviceaccounts", ["v1"], Namespaced, Other;
     Deployment: "Deployment", "deployments" in "apps", ["v1"], Namespaced, Other;
+    PodDisruptionBudget: "PodDisruptionBudget", "poddisruptionbudgets" in "policy", ["v1"], Namespaced, Other;
     StatefulSet: "StatefulSet", "statefulsets" in "apps", ["v1"], Namespaced, Other;
     DaemonSet: "DaemonSet", "daemonsets" in "apps", ["v1"], Namespaced, Other;
     ClusterRole: "ClusterRole", "clusterroles" in "rbac.authorization.k8s.io", ["v1"], Cluster, Other;

@@ -10,6 +10,12 @@ use std::net::{IpAddr, SocketAddr};
 pub const FORWARDED_FOR: &str = "x-forwarded-for";
 /// The client's scheme.
 pub const FORWARDED_PROTO: &str = "x-forwarded-proto";
+/// The host that the client named, with its port if it named one.
+pub const FORWARDED_HOST: &str = "x-forwarded-host";
+/// The port that the client connected to.
+pub const FORWARDED_PORT: &str = "x-forwarded-port";
+/// The client's address alone.
+pub const REAL_IP: &str = "x-real-ip";
 /// The headers in which proxies describe a client. They pass only from a trusted proxy. `*` stands for any suffix.
 pub const TRUSTED_PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-*", "x-real-ip"];
 /// The maximum number of entries of `X-Forwarded-For` that are read.
@@ -61,7 +67,8 @@ impl ClientOrigin {
         }
         if let Some(schemes) = request.header(FORWARDED_PROTO) {
             let last = schemes.rsplit(|byte| *byte == b',').next().unwrap_or_default();
-            client.is_https = last.trim_ascii().eq_ignore_ascii_case(b"https");
+            client.is_https =
+                [&b"https"[..], b"wss"].iter().any(|secure| last.trim_ascii().eq_ignore_ascii_case(secure));
         }
         Some(client)
     }
@@ -75,6 +82,12 @@ impl ClientOrigin {
             _ => listener_port,
         };
         DialledOrigin { scheme: self.scheme(), port }
+    }
+
+    /// The value of [`REAL_IP`].
+    #[must_use]
+    pub fn real_ip(&self) -> &str {
+        self.forwarded_for.split(',').next().unwrap_or_default()
     }
 
     /// The value of [`FORWARDED_PROTO`].

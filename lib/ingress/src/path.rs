@@ -2,7 +2,8 @@
 //!
 //! Invariants: normalizing twice changes nothing, and no server finds a `..` segment in a normalized path.
 
-use sealane_route::access::RequestPath;
+use sealane_route::access::{RequestPath, canonical_escapes};
+use sealane_route::matches::{PathMatch, ValueMatch};
 use std::borrow::Cow;
 
 /// Why a path is refused. The messages go into response headers, where the proxy replaces `%`, `\` and `"`.
@@ -44,6 +45,15 @@ pub fn normalize(path: &[u8], merge_slashes: bool) -> Result<Cow<'_, [u8]>, Path
         return Err(PathError::AmbiguousTraversal);
     }
     Ok(if normalized == path { Cow::Borrowed(path) } else { Cow::Owned(normalized) })
+}
+
+/// Spells the path of a route's match as the router spells those of requests, so that equivalent ones are equal.
+pub fn normalize_match(matched: &mut PathMatch) {
+    if let PathMatch::Prefix(path) | PathMatch::Value(ValueMatch::Exact(path)) = matched
+        && let Ok(decoded) = normalize_escapes(path.as_bytes())
+    {
+        *path = String::from_utf8_lossy(&canonical_escapes(&decoded)).into_owned();
+    }
 }
 
 fn escaped_byte(digits: &[u8]) -> Option<u8> {

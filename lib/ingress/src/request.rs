@@ -80,6 +80,12 @@ impl<'a, R: RouteRequest> NormalizedRequest<'a, R> {
         &self.host
     }
 
+    /// The host as the client wrote it, with its port; empty if the client sent none.
+    #[must_use]
+    pub fn authority(&self) -> &[u8] {
+        self.authority.unwrap_or_default()
+    }
+
     /// The path with the query, if it differs from what the client sent.
     #[must_use]
     pub fn changed_target(&self) -> Option<&[u8]> {

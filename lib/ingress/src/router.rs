@@ -1,9 +1,12 @@
 //! Finds the listener of a connection or a request, and the routes of its host name.
 
-use crate::config::{Listener, ListenerProtocol, VirtualHost, VirtualHostKey};
+use crate::config::{ClientValidation, Listener, ListenerProtocol, VirtualHost, VirtualHostKey};
 use crate::hostname::HostMap;
+use sealane_route::access::canonical_escapes;
+use sealane_route::kind::ObjectKind;
 use sealane_route::matcher::{MatchedRule, RouteMatcher};
 use sealane_route::matches::{PathMatch, RouteRequest};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -30,6 +33,65 @@ impl ListenerRoutes {
     pub fn tables<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<RouteMatcher>> {
         self.hosts.matching(host).flat_map(|tables| tables.iter())
     }
+
+    /// A request that is not gRPC gets a GRPCRoute's rule only if no HTTPRoute has one for it.
+    fn find(&self, host: &str, request: &impl RouteRequest) -> Option<(&Arc<RouteMatcher>, MatchedRule<'_>)> {
+        let mut fallback = None;
+        for found in self.tables(host).filter_map(|table| Some((table, table.find(request)?))) {
+            if found.0.routes().kind != ObjectKind::GrpcRoute || is_grpc(request) {
+                return Some(found);
+            }
+            fallback.get_or_insert(found);
+        }
+        fallback
+    }
+}
+
+pub(crate) fn is_grpc(request: &impl RouteRequest) -> bool {
+    const GRPC: &[u8] = b"application/grpc";
+    request
+        .header("content-type")
+        .is_some_and(|kind| kind.get(..GRPC.len()).is_some_and(|start| start.eq_ignore_ascii_case(GRPC)))
+}
+
+/// A request whose path has its escapes in upper case. Routes match it, and the backend gets the client's spelling.
+struct UppercaseEscapes<'a, R> {
+    request: &'a R,
+    path: &'a [u8],
+}
+
+impl<R: RouteRequest> RouteRequest for UppercaseEscapes<'_, R> {
+    fn method(&self) -> &[u8] {
+        self.request.method()
+    }
+
+    fn target(&self) -> &[u8] {
+        self.request.target()
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        self.request.header(name)
+    }
+
+    fn path(&self) -> &[u8] {
+        self.path
+    }
+
+    fn query(&self) -> &[u8] {
+        self.request.query()
+    }
+}
+
+/// Which listeners the requests of a connection may use.
+#[derive(Debug, Clone, Copy)]
+pub enum Handshake<'a> {
+    /// The HTTP listeners.
+    Plaintext,
+    /// The HTTPS listener with this name.
+    Listener(&'a str),
+    /// All HTTPS listeners that check client certificates in this way. It is for requests whose sender cannot
+    /// repeat them on another connection after a 421.
+    WithValidation(Option<&'a ClientValidation>),
 }
 
 /// What a request was sent to.
@@ -37,8 +99,8 @@ impl ListenerRoutes {
 pub struct RequestAddress<'a> {
     /// The listener's port.
     pub port: u16,
-    /// The name of the listener that made the TLS handshake; `None` in plaintext.
-    pub tls_listener: Option<&'a str>,
+    /// The connection's handshake.
+    pub handshake: Handshake<'a>,
     /// The request's normalized host name.
     pub host: &'a str,
 }
@@ -67,6 +129,7 @@ pub enum Decision<'a> {
 #[derive(Debug, Default)]
 pub struct Router {
     ports: BTreeMap<u16, HostMap<ListenerRoutes>>,
+    has_policies: bool,
 }
 
 impl Router {
@@ -76,10 +139,11 @@ impl Router {
         hosts: impl IntoIterator<Item = (&'a VirtualHostKey, &'a HostTables)>,
     ) -> Self {
         let mut by_listener = HashMap::<&str, HostMap<HostTables>>::new();
+        let mut router = Router::default();
         for (key, tables) in hosts.into_iter().filter(|(_, tables)| !tables.is_empty()) {
             by_listener.entry(&key.listener).or_default().insert(&key.hostname, Arc::clone(tables));
+            router.has_policies |= tables.iter().any(|table| table.has_policies());
         }
-        let mut router = Router::default();
         for listener in listeners {
             let hosts = by_listener.remove(listener.name.as_str());
             let routes = ListenerRoutes {
@@ -98,6 +162,12 @@ impl Router {
         self.ports.get(&port)?.matching(host).next()
     }
 
+    /// Whether a rule has a TrafficPolicy.
+    #[must_use]
+    pub fn has_policies(&self) -> bool {
+        self.has_policies
+    }
+
     /// Whether one of the router's listeners has a route.
     #[must_use]
     pub fn has_routes(&self, listener: &Listener) -> bool {
@@ -107,23 +177,28 @@ impl Router {
     /// Finds the rule for a [normalized](crate::request::NormalizedRequest) request.
     pub fn decide(&self, to: RequestAddress<'_>, request: &impl RouteRequest) -> Decision<'_> {
         let Some(listener) = self.listener(to.port, to.host) else { return Decision::NoListener };
-        let Listener { name, protocol, .. } = &listener.listener;
-        let is_own_connection = match to.tls_listener {
-            Some(connected) => *protocol == ListenerProtocol::Https && connected == name,
-            None => *protocol == ListenerProtocol::Http,
+        let Listener { name, protocol, client_validation, .. } = &listener.listener;
+        let is_own_connection = match to.handshake {
+            Handshake::Plaintext => *protocol == ListenerProtocol::Http,
+            Handshake::Listener(connected) => *protocol == ListenerProtocol::Https && connected == name,
+            Handshake::WithValidation(passed) => {
+                *protocol == ListenerProtocol::Https && passed == client_validation.as_ref()
+            }
         };
         if !is_own_connection {
             return Decision::Misdirected(listener);
         }
-        listener
-            .tables(to.host)
-            .find_map(|table| Some((table, table.find(request)?)))
-            .filter(|(_, matched)| !rewrites_to_authority(matched, request))
-            .map_or(Decision::NoRule(listener), |(table, matched)| Decision::Rule {
-                listener,
-                table,
-                matched,
-            })
+        // A rewrite cuts the client's path at the length of the matched prefix, so the spelling must keep its length.
+        let found = match canonical_escapes(request.path()) {
+            Cow::Owned(path) if path.len() == request.path().len() => {
+                listener.find(to.host, &UppercaseEscapes { request, path: &path })
+            }
+            _ => listener.find(to.host, request),
+        };
+        found.filter(|(_, matched)| !rewrites_to_authority(matched, request)).map_or(
+            Decision::NoRule(listener),
+            |(table, matched)| Decision::Rule { listener, table, matched },
+        )
     }
 }
 

@@ -38,6 +38,9 @@ impl TestKey {
             "RS384" => rsa(&algorithms::RSA_PKCS1_SHA384),
             "RS512" => rsa(&algorithms::RSA_PKCS1_SHA512),
             "PS256" => rsa(&algorithms::RSA_PSS_SHA256),
+            "PS384" => rsa(&algorithms::RSA_PSS_SHA384),
+            "PS512" => rsa(&algorithms::RSA_PSS_SHA512),
+            "ES512" => ecdsa(&algorithms::ECDSA_P521_SHA512_FIXED_SIGNING),
             "ES256" => ecdsa(&algorithms::ECDSA_P256_SHA256_FIXED_SIGNING),
             "ES384" => ecdsa(&algorithms::ECDSA_P384_SHA384_FIXED_SIGNING),
             "EdDSA" => PrivateKey::Ed25519(Ed25519KeyPair::generate().unwrap()),
@@ -58,7 +61,7 @@ impl TestKey {
             PrivateKey::Ecdsa(key) => {
                 let point = &key.public_key().as_ref()[1..];
                 let (x, y) = point.split_at(point.len() / 2);
-                json!({"kid": kid, "kty": "EC", "crv": format!("P-{}", x.len() * 8), "x": encode(x), "y": encode(y)})
+                json!({"kid": kid, "kty": "EC", "crv": format!("P-{}", (x.len() * 8).min(521)), "x": encode(x), "y": encode(y)})
             }
             PrivateKey::Ed25519(key) => {
                 json!({"kid": kid, "kty": "OKP", "crv": "Ed25519", "x": encode(key.public_key())})
@@ -75,7 +78,12 @@ impl TestKey {
     /// Signs a token.
     #[must_use]
     pub fn sign(&self, claims: &Value) -> String {
-        let message = format!("{}.{}", encode(self.header.to_string()), encode(claims.to_string()));
+        self.sign_encoded(&format!("{}.{}", encode(self.header.to_string()), encode(claims.to_string())))
+    }
+
+    /// Signs a header and a payload that are already encoded.
+    #[must_use]
+    pub fn sign_encoded(&self, message: &str) -> String {
         let signature = match &self.key {
             PrivateKey::Rsa(key, padding) => {
                 let mut signature = vec![0; key.public_modulus_len()];

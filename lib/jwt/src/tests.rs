@@ -1,6 +1,6 @@
 use super::testing::TestKey;
 use super::*;
-use data_encoding::{BASE64, BASE64URL_NOPAD};
+use data_encoding::{BASE64, BASE64URL, BASE64URL_NOPAD};
 use proptest::prelude::*;
 use sealane_core::time::Millis;
 use sealane_route::access::TokenError;
@@ -22,7 +22,7 @@ fn with(mut object: Value, name: &str, value: Value) -> Value {
 
 #[test]
 fn each_algorithm_verifies_only_with_its_own_key() {
-    let keys = ["RS256", "RS384", "RS512", "PS256", "ES256", "ES384", "EdDSA"]
+    let keys = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"]
         .map(|name| TestKey::generate(name, "a"));
     for signer in &keys {
         let token = signer.sign(&json!({}));
@@ -42,7 +42,7 @@ fn header_cannot_choose_a_weaker_check_or_another_key() {
     let (mut key, mut other) = (TestKey::generate("ES256", "a"), TestKey::generate("ES256", "b"));
     let (keys, header) = ([key.jwk()], key.header.clone());
     for (name, value, expected) in [
-        ("alg", json!("none"), Err(TokenError::Malformed)),
+        ("alg", json!("none"), Err(TokenError::Algorithm)),
         ("alg", json!("HS256"), Err(TokenError::Algorithm)),
         ("alg", json!("ES384"), Err(TokenError::UnknownKey)),
         ("crit", json!(["b64"]), Err(TokenError::Malformed)),
@@ -97,11 +97,16 @@ fn key_set_keeps_only_public_signing_keys_within_its_limits() {
 }
 
 #[test]
-fn bearer_scheme_ignores_case_and_limits_the_size() {
-    assert_eq!(bearer_token(b"bEARER  a.b.c"), Ok(&b"a.b.c"[..]));
-    assert_eq!(bearer_token(b"Basic YTpi"), Err(TokenError::Missing));
-    let large = format!("Bearer {}", "a".repeat(MAX_TOKEN_BYTES + 1));
-    assert_eq!(bearer_token(large.as_bytes()), Err(TokenError::TooLarge));
+fn a_token_may_have_padding_and_many_groups() {
+    let key = TestKey::generate("ES256", "a");
+    let [header, payload] =
+        [&key.header, &json!({"sub": "ab"})].map(|part| BASE64URL.encode(part.to_string().as_bytes()));
+    let padded = key.sign_encoded(&format!("{header}.{payload}")) + "==";
+    assert_eq!(verify(&padded, &[key.jwk()]), Ok(()), "{padded}");
+    let with_groups =
+        |count| key.sign(&json!({"groups": vec!["6f1ed002-ab5d-42e0-868f-9e0e5c0b6a1d"; count]}));
+    assert_eq!(verify(&with_groups(500), &[key.jwk()]), Ok(()));
+    assert_eq!(verify(&with_groups(2000), &[key.jwk()]), Err(TokenError::TooLarge));
 }
 
 proptest! {
@@ -111,6 +116,6 @@ proptest! {
         let token = key.sign(&json!({"sub": "a"}));
         let (mut edited, at) = (token.clone(), at.index(token.len() + 1));
         edited.replace_range(at..token.len().min(at + removed), &inserted);
-        prop_assert_eq!(verify(&edited, &[key.jwk()]).is_ok(), edited == token, "{}", edited);
+        prop_assert_eq!(verify(&edited, &[key.jwk()]).is_ok(), edited == token || edited == format!("{token}=="), "{}", edited);
     }
 }

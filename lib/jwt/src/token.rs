@@ -1,39 +1,21 @@
 //! A token's signature and lifetime.
 
-use crate::key_set::{KeySet, is_supported};
-use jsonwebtoken::{Algorithm, TokenData};
 use sealane_core::time::Millis;
 use sealane_route::access::{Claims, TokenError};
+use sealane_trust::jws::{JwsError, KeySet, SignatureError, SignedToken};
 use serde::Deserialize;
 use std::fmt;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The largest token.
-pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
+/// The largest token. One with 500 groups has about 20 KiB.
+pub const MAX_TOKEN_BYTES: usize = 64 * 1024;
 /// How far the issuer's clock may be off.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-/// The most keys that are tried for one token. Only a token without a key ID needs several.
-const MAX_TRIED_KEYS: usize = 8;
-
-/// The token in the value of an `Authorization` header.
-///
-/// # Errors
-/// Fails if the scheme is not `Bearer`, or the token is too large.
-pub fn bearer_token(authorization: &[u8]) -> Result<&[u8], TokenError> {
-    const SCHEME: &[u8] = b"bearer ";
-    let parts = authorization
-        .split_at_checked(SCHEME.len())
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME));
-    let token = parts.ok_or(TokenError::Missing)?.1.trim_ascii();
-    if token.len() > MAX_TOKEN_BYTES { Err(TokenError::TooLarge) } else { Ok(token) }
-}
 
 /// A parsed token. Its claims prove nothing until [`Token::verify`] has passed.
 pub struct Token {
-    text: Box<str>,
-    algorithm: Algorithm,
-    key_id: Option<String>,
+    signed: SignedToken,
     registered: RegisteredClaims,
     claims: OnceLock<Claims>,
 }
@@ -57,30 +39,33 @@ impl Token {
     /// Parses a token in the compact form.
     ///
     /// # Errors
-    /// Fails if it is malformed, requires an extension, or names an unsupported algorithm.
+    /// Fails if it is too large or malformed, requires an extension, or names an unsupported algorithm.
     pub fn parse(text: &[u8]) -> Result<Self, TokenError> {
+        if text.len() > MAX_TOKEN_BYTES {
+            return Err(TokenError::TooLarge);
+        }
         let text = str::from_utf8(text).map_err(|_| TokenError::Malformed)?;
-        let TokenData { header, claims: registered } =
-            jsonwebtoken::dangerous::insecure_decode(text).map_err(|_| TokenError::Malformed)?;
-        if header.crit.is_some() {
-            return Err(TokenError::Malformed);
-        }
-        if !is_supported(header.alg) {
-            return Err(TokenError::Algorithm);
-        }
+        let signed = SignedToken::parse(text).map_err(|error| match error {
+            JwsError::Malformed(_) => TokenError::Malformed,
+            JwsError::Algorithm(_) => TokenError::Algorithm,
+        })?;
         Ok(Token {
-            text: text.into(),
-            algorithm: header.alg,
-            key_id: header.kid,
-            registered,
+            registered: signed.payload().ok_or(TokenError::Malformed)?,
+            signed,
             claims: OnceLock::new(),
         })
+    }
+
+    /// The payload in base64url.
+    #[must_use]
+    pub fn encoded_payload(&self) -> &str {
+        self.signed.encoded_payload()
     }
 
     /// The token as the client sent it.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        self.text.as_bytes()
+        self.signed.as_str().as_bytes()
     }
 
     /// The value of `iss`.
@@ -92,10 +77,7 @@ impl Token {
     /// All claims. Call it only for a verified token: the parsed form can be a hundred times as large as the text.
     #[must_use]
     pub fn claims(&self) -> &Claims {
-        // A payload that is no JSON object has no audience, so it satisfies no rule.
-        self.claims.get_or_init(|| {
-            jsonwebtoken::dangerous::insecure_decode_claims(self.as_bytes()).unwrap_or_default()
-        })
+        self.claims.get_or_init(|| self.signed.payload().unwrap_or_default())
     }
 
     /// Checks the signature. This is the only expensive step.
@@ -103,17 +85,11 @@ impl Token {
     /// # Errors
     /// Fails if no key of the set has signed the token.
     pub fn verify(&self, keys: &KeySet) -> Result<(), TokenError> {
-        let (message, signature) = self.text.rsplit_once('.').ok_or(TokenError::Malformed)?;
-        let mut error = TokenError::UnknownKey;
-        for key in keys.candidates(self.key_id.as_deref(), self.algorithm).take(MAX_TRIED_KEYS) {
-            match jsonwebtoken::crypto::verify(signature, message.as_bytes(), key, self.algorithm) {
-                Ok(true) => return Ok(()),
-                // Without a key ID, a bad signature looks the same as a new key.
-                _ if self.key_id.is_none() => {}
-                Ok(false) | Err(_) => error = TokenError::Signature,
-            }
-        }
-        Err(error)
+        self.signed.verify(keys).map_err(|error| match error {
+            SignatureError::Invalid if self.signed.key_id().is_some() => TokenError::Signature,
+            // Without a key ID, a bad signature looks the same as a new key.
+            SignatureError::Invalid | SignatureError::UnknownKey => TokenError::UnknownKey,
+        })
     }
 
     /// Checks `exp` and `nbf`.

@@ -1,5 +1,6 @@
 //! Merges the objects of one Service or import into a [`Routing`], and says what became of each (GEP-1294).
 
+use crate::filter::Filters;
 use crate::kind::ObjectKind;
 use crate::limits::{MAX_BYTES_PER_PARENT, MAX_MATCHES_PER_PORT, MAX_REGEXES_PER_PORT};
 use crate::matches::RequestMatch;
@@ -136,7 +137,7 @@ pub fn resolve_rules(
     resolve: &impl Fn(&RoutingObject, &Target, u16) -> Result<Backend, RouteCondition>,
 ) -> (Vec<Rule<Backend>>, Option<RouteCondition>) {
     let filters = object.rules().iter().flat_map(Rule::all_filters);
-    let unsupported = filters.filter_map(|filters| filters.error.as_ref()).next();
+    let unsupported = filters.filter_map(Filters::unsupported).next();
     let mut failure = unsupported.map(|error| RouteCondition::unresolved("InvalidKind", error));
     let mut backend = |backend: &BackendRef| {
         let target =

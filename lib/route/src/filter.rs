@@ -1,5 +1,6 @@
 //! The filters of a rule or a backend, in Gateway API's own shapes, and what they make of a request.
 
+use crate::access::Authorizer;
 use crate::matches::{PathMatch, RouteRequest};
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,12 @@ pub struct Filters<B> {
     pub mirrors: Vec<Mirror<B>>,
     /// Why a filter cannot run. Its requests get 500, because skipping it could skip a protection.
     pub error: Option<String>,
+    /// Whether the rule has an `ExternalAuth` filter, even an invalid one.
+    #[serde(skip)]
+    pub needs_authorizer: bool,
+    /// The filter `ExternalAuth`. It is never sent: a Gateway's translation turns it into a policy, and elsewhere it is an error.
+    #[serde(skip)]
+    pub external_auth: Option<Box<Authorizer>>,
 }
 
 impl<B> Default for Filters<B> {
@@ -33,11 +40,19 @@ impl<B> Default for Filters<B> {
             cors: None,
             mirrors: Vec::new(),
             error: None,
+            needs_authorizer: false,
+            external_auth: None,
         }
     }
 }
 
 impl<B> Filters<B> {
+    /// Why a filter cannot run.
+    pub(crate) fn unsupported(&self) -> Option<&str> {
+        let misplaced = "the filter ExternalAuth works only among the filters of a rule, at a Gateway";
+        self.error.as_deref().or(self.external_auth.as_ref().map(|_| misplaced))
+    }
+
     pub(crate) fn map<T>(&self, resolve: &mut impl FnMut(&B) -> T) -> Filters<T> {
         let mirror = |mirror: &Mirror<B>| Mirror {
             backend: resolve(&mirror.backend),
@@ -50,7 +65,9 @@ impl<B> Filters<B> {
             rewrite: self.rewrite.clone(),
             cors: self.cors.clone(),
             mirrors: self.mirrors.iter().map(mirror).collect(),
-            error: self.error.clone(),
+            error: self.unsupported().map(str::to_owned),
+            needs_authorizer: false,
+            external_auth: None,
         }
     }
 }

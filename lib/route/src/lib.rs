@@ -35,6 +35,7 @@ pub mod policy;
 pub mod port_range;
 pub mod priority;
 pub mod redact;
+pub mod rule_policy;
 pub mod spec;
 pub mod table;
 pub mod validation;

@@ -128,6 +128,8 @@ mod tests {
                 }],
                 timeouts: Default::default(),
                 retry: None,
+                policies: Vec::new(),
+                session_persistence: None,
             };
             PortRoutes { kind: ObjectKind::HttpRoute, rules: vec![rule] }
         };

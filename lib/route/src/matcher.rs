@@ -111,6 +111,8 @@ pub(crate) fn precedence_order(routes: &PortRoutes) -> Vec<(usize, usize)> {
 pub struct MatchedRule<'a> {
     /// The index in [`PortRoutes::rules`].
     pub position: usize,
+    /// The match's position in the table's order of precedence.
+    pub rank: usize,
     /// The rule.
     pub rule: &'a Rule<Backend>,
     /// The alternative that matched.
@@ -128,6 +130,7 @@ pub struct RouteMatcher {
     /// The lengths of the keys of `prefixes`, so that a long path costs no more lookups than these.
     prefix_lengths: Vec<usize>,
     path_patterns: PatternIndex,
+    has_policies: bool,
 }
 
 impl RouteMatcher {
@@ -160,7 +163,14 @@ impl RouteMatcher {
         let mut prefix_lengths: Vec<usize> = prefixes.keys().map(Vec::len).collect();
         prefix_lengths.sort_unstable();
         prefix_lengths.dedup();
-        RouteMatcher { routes, order, exact, prefixes, prefix_lengths, path_patterns }
+        let has_policies = routes.rules.iter().any(|rule| !rule.policies.is_empty());
+        RouteMatcher { routes, order, exact, prefixes, prefix_lengths, path_patterns, has_policies }
+    }
+
+    /// Whether a rule has a TrafficPolicy.
+    #[must_use]
+    pub fn has_policies(&self) -> bool {
+        self.has_policies
     }
 
     /// The rules.
@@ -169,10 +179,12 @@ impl RouteMatcher {
         &self.routes
     }
 
-    fn at_rank(&self, rank: Rank) -> MatchedRule<'_> {
+    /// The match with this [`MatchedRule::rank`].
+    #[must_use]
+    pub fn at_rank(&self, rank: Rank) -> MatchedRule<'_> {
         let (position, at) = self.order[rank];
         let rule = &self.routes.rules[position];
-        MatchedRule { position, rule, matched: &rule.matches[at] }
+        MatchedRule { position, rank, rule, matched: &rule.matches[at] }
     }
 
     /// Every match, in the order of precedence. The first whose [`RequestMatch::check`] passes is what [`Self::find`] returns.

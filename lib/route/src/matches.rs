@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 /// A request, as far as routes depend on it.
 pub trait RouteRequest {
@@ -15,6 +16,11 @@ pub trait RouteRequest {
     fn target(&self) -> &[u8];
     /// The value of a header, whose name is in lower case. Several lines are joined. `host` includes HTTP/2's `:authority`.
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>>;
+
+    /// Like [`Self::header`], but with the lines that a CGI server reads as the same header, such as `X_User` for `x-user`.
+    fn header_in_any_spelling(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        self.header(name)
+    }
 
     /// The path without the query.
     fn path(&self) -> &[u8] {
@@ -36,6 +42,14 @@ pub struct DescribedRequest {
     pub target: String,
     /// The headers' names and values.
     pub headers: Vec<(String, String)>,
+}
+
+impl DescribedRequest {
+    /// A request without headers.
+    #[must_use]
+    pub fn new(method: &str, target: &str) -> Self {
+        DescribedRequest { method: method.to_owned(), target: target.to_owned(), headers: Vec::new() }
+    }
 }
 
 impl RouteRequest for DescribedRequest {
@@ -68,6 +82,7 @@ pub fn join_header_lines<'a>(name: &str, values: impl Iterator<Item = &'a [u8]>)
 pub struct Pattern {
     text: String,
     regex: Regex,
+    caseless: Arc<OnceLock<Option<Regex>>>,
 }
 
 impl Pattern {
@@ -81,6 +96,13 @@ impl Pattern {
     #[must_use]
     pub fn is_match(&self, value: &[u8]) -> bool {
         self.regex.is_match(value)
+    }
+
+    /// Whether the whole value may match if case is ignored.
+    #[must_use]
+    pub fn may_match_in_any_case(&self, value: &[u8]) -> bool {
+        let build = || RegexBuilder::new(self.anchored()).unicode(false).case_insensitive(true).build().ok();
+        self.caseless.get_or_init(build).as_ref().is_none_or(|regex| regex.is_match(value))
     }
 
     /// The expression with its anchors.
@@ -99,7 +121,7 @@ impl TryFrom<String> for Pattern {
         let build = |text: &str| RegexBuilder::new(text).unicode(false).size_limit(MAX_REGEX_BYTES).build();
         // Check the bare expression too: `a)|(b` is valid only between the anchors, and would escape them.
         match build(&text).and_then(|_| build(&format!("^(?:{text})$"))) {
-            Ok(regex) => Ok(Pattern { text, regex }),
+            Ok(regex) => Ok(Pattern { text, regex, caseless: Arc::default() }),
             Err(regex::Error::CompiledTooBig(_)) => {
                 Err(format!("the regular expression needs more than {} KiB", MAX_REGEX_BYTES / 1024))
             }
@@ -181,7 +203,9 @@ impl Default for PathMatch {
 }
 
 impl PathMatch {
-    fn matches(&self, path: &[u8]) -> bool {
+    /// Whether a path matches as it is written.
+    #[must_use]
+    pub fn matches(&self, path: &[u8]) -> bool {
         match self {
             PathMatch::Value(value) => value.matches(path),
             PathMatch::Prefix(prefix) => path
@@ -254,6 +278,15 @@ impl RequestMatch {
         if let Some(method) = self.method.as_ref().filter(|method| method.as_bytes() != request.method()) {
             return Err(Mismatch::Method(method));
         }
+        self.check_named(request)
+    }
+
+    /// Checks only the conditions on headers and query parameters.
+    ///
+    /// # Errors
+    /// Returns the first that the request does not meet.
+    #[inline]
+    pub fn check_named(&self, request: &impl RouteRequest) -> Result<(), Mismatch<'_>> {
         for (name, expected) in &self.headers {
             if !request.header(name).is_some_and(|value| expected.matches(&value)) {
                 return Err(Mismatch::Header(name));
@@ -291,12 +324,39 @@ impl RequestMatch {
     }
 }
 
+/// The values of a cookie in a `Cookie` header.
+pub fn cookie_values<'a>(header: &'a [u8], name: &str) -> impl Iterator<Item = &'a [u8]> {
+    let pairs = header.split(|byte| *byte == b';');
+    pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+}
+
+fn query_pairs(query: &[u8]) -> impl Iterator<Item = &[u8]> {
+    query.get(1..).into_iter().flat_map(|pairs| pairs.split(|byte| *byte == b'&'))
+}
+
+/// The encoded value of a pair that has this name.
+fn pair_value<'a>(pair: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let mut parts = pair.splitn(2, |byte| *byte == b'=');
+    (*decode(parts.next()?) == *name.as_bytes()).then(|| parts.next().unwrap_or_default())
+}
+
+/// The decoded values of a query parameter.
+pub(crate) fn query_values<'a>(query: &'a [u8], name: &str) -> impl Iterator<Item = Cow<'a, [u8]>> {
+    query_pairs(query).filter_map(|pair| pair_value(pair, name)).map(decode)
+}
+
 /// The first value of a query parameter.
 pub(crate) fn query_value<'a>(query: &'a [u8], name: &str) -> Option<Cow<'a, [u8]>> {
-    query.get(1..)?.split(|byte| *byte == b'&').find_map(|pair| {
-        let mut parts = pair.splitn(2, |byte| *byte == b'=');
-        (*decode(parts.next()?) == *name.as_bytes()).then(|| decode(parts.next().unwrap_or_default()))
-    })
+    query_values(query, name).next()
+}
+
+/// A target without these query parameters.
+#[must_use]
+pub fn without_query_parameters(target: &[u8], names: &[String]) -> Vec<u8> {
+    let (path, query) = target.split_at(target.iter().position(|byte| *byte == b'?').unwrap_or(target.len()));
+    let kept = query_pairs(query).filter(|pair| names.iter().all(|name| pair_value(pair, name).is_none()));
+    let kept = Vec::from_iter(kept).join(&b'&');
+    [path, if kept.is_empty() { b"" } else { b"?" }, &kept].concat()
 }
 
 fn decode(text: &[u8]) -> Cow<'_, [u8]> {

@@ -1,11 +1,15 @@
 //! Parses one route or TrafficPolicy. Parsing never fails: what is invalid is recorded, so that the object gets its condition.
 
 mod canonical;
+mod external_auth;
 mod filters;
 mod gateway;
+mod route_policy;
 mod rules;
+mod session_persistence;
 
 pub use gateway::{GatewayParentRef, is_gateway_parent};
+pub use route_policy::RouteTarget;
 
 use crate::kind::ObjectKind;
 use crate::limits::MAX_RULES_PER_ROUTE;
@@ -150,6 +154,8 @@ pub struct RoutingObject {
     pub parents: Vec<ParentRef>,
     /// The parents that are Gateways or ListenerSets, or the Gateway that a policy targets.
     pub gateway_parents: Vec<GatewayParentRef>,
+    /// The route that a policy targets.
+    pub route_target: Option<RouteTarget>,
     /// A route's `spec.hostnames`, as written.
     pub hostnames: Vec<String>,
     /// The content, or why the object as a whole has no effect.
@@ -241,7 +247,10 @@ impl RoutingObject {
         let (mut parents, mut dropped, mut ignored_parents) = (Vec::new(), Vec::new(), Vec::new());
         let mut gateway_parents = Vec::new();
         let is_policy = key.kind == ObjectKind::TrafficPolicy;
-        let content = if is_policy && spec["targetRef"]["kind"] == "Gateway" {
+        let route_target = RouteTarget::of(&spec["targetRef"], key).filter(|_| is_policy);
+        let content = if route_target.is_some() {
+            route_policy::parse(spec.clone(), key)
+        } else if is_policy && spec["targetRef"]["kind"] == "Gateway" {
             gateway_parents.push(gateway::parent(&spec["targetRef"], "spec.targetRef", key));
             parse_gateway_policy(spec.clone(), &gateway_parents[0], key)
         } else if is_policy {
@@ -273,6 +282,7 @@ impl RoutingObject {
             spec: spec.to_string().into(),
             parents,
             gateway_parents,
+            route_target,
             hostnames,
             content,
             dropped,
@@ -331,13 +341,17 @@ fn parse_gateway_policy(
     let is_whole = target.port.is_none() && target.section_name.is_none();
     ensure(is_whole, field, "the policy applies to all listeners of a Gateway: remove port and sectionName")?;
     for (name, _) in spec.as_object().into_iter().flatten() {
-        let reason = "a policy for a Gateway takes only rateLimit: put this in the backend's policy";
+        let reason =
+            "a policy for a Gateway takes only rateLimit: put this in the policy of a route or a backend";
         ensure(matches!(name.as_str(), "targetRef" | "rateLimit"), &format!("spec.{name}"), reason)?;
     }
     Ok(ObjectContent::Policy(Box::new(policy_settings(spec)?)))
 }
 
 fn parse_policy(spec: Value, parent: &ParentRef) -> Result<ObjectContent, SpecError> {
+    if let Some(name) = route_policy::ROUTE_FIELDS.into_iter().find(|name| spec.get(name).is_some()) {
+        return Err(SpecError::new(format!("spec.{name}"), "needs a route of a Gateway as its targetRef"));
+    }
     let policy = policy_settings(spec)?;
     let has_clusters = parent.target.kind == TargetKind::Import || !policy.orders_clusters();
     ensure(has_clusters, "spec.targetRef", "clusters and spillBelowHealthyPercent need a ServiceImport")?;
@@ -368,7 +382,10 @@ fn parse_route(
             }
             Ok(rule) => rules.push(rule),
             Err(error) if error.is_incompatible => return Err(error),
-            Err(error) => dropped.push(error),
+            Err(error) => {
+                rules.extend(rules::closed_remainder(rule, index, key, &error));
+                dropped.push(error);
+            }
         }
     }
     match (rules.is_empty(), dropped.is_empty()) {

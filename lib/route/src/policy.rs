@@ -2,6 +2,7 @@
 
 use crate::duration::RouteDuration;
 use crate::limits::{MAX_CLUSTER_ENTRIES, MAX_RETRIES};
+use crate::rule_policy::{Compression, MAX_BUFFER_BODY_BYTES};
 use crate::validation::{SpecError, ensure, is_token};
 use sealane_core::name::ClusterName;
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,15 @@ pub struct TrafficPolicySpec {
     pub rate_limit: Option<RateLimit>,
     /// Injected delays and errors.
     pub faults: Option<Faults>,
+    /// For a Gateway's route: the size limit of a request's body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_body_bytes: Option<u64>,
+    /// For a Gateway's route: the size up to which a body without a declared length is buffered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub buffer_body_bytes: Option<u32>,
+    /// For a Gateway's route: the compression of responses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression: Option<Compression>,
 }
 
 /// One cluster, or the clusters of one region.
@@ -101,19 +111,73 @@ pub struct SessionCookie {
     pub max_age_seconds: Option<u32>,
     /// Whether the cookie has the attribute `Secure`.
     pub secure: bool,
+    /// The attribute `Path`; `/` by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// The attribute `Domain`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
+    /// The attribute `SameSite`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub same_site: Option<SameSite>,
+}
+
+/// The values of a cookie's attribute `SameSite`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the names of RFC 6265bis")]
+pub enum SameSite {
+    Strict,
+    Lax,
+    None,
 }
 
 impl SessionCookie {
+    /// Whether browsers accept a cookie with this name only with the attribute `Secure`.
+    pub(crate) fn needs_secure(name: &str) -> bool {
+        ["__host-", "__secure-"].iter().any(|prefix| name.to_ascii_lowercase().starts_with(prefix))
+    }
+
+    /// The value of `Set-Cookie`.
+    #[must_use]
+    pub fn header_value(&self, value: &str) -> String {
+        let SessionCookie { name, max_age_seconds, secure, path, domain, same_site } = self;
+        let attributes = [
+            max_age_seconds.map(|seconds| format!("; Max-Age={seconds}")),
+            domain.as_ref().map(|domain| format!("; Domain={domain}")),
+            same_site.map(|same_site| format!("; SameSite={same_site:?}")),
+            secure.then(|| "; Secure".to_owned()),
+        ];
+        let (path, attributes) = (path.as_deref().unwrap_or("/"), attributes.into_iter().flatten());
+        format!("{name}={value}; Path={path}; HttpOnly{}", String::from_iter(attributes))
+    }
+
+    pub(crate) fn is_path(path: &str) -> bool {
+        path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';')
+    }
+
     fn validate(&self) -> Result<(), SpecError> {
+        let field = |name: &str| format!("spec.affinity.sessionCookie.{name}");
+        ensure(
+            self.path.as_deref().is_none_or(Self::is_path),
+            &field("path"),
+            "must be a path such as /cart",
+        )?;
+        let is_domain =
+            |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+        ensure(self.domain.as_deref().is_none_or(is_domain), &field("domain"), "must be a host name")?;
+        let is_accepted = self.secure || self.same_site != Some(SameSite::None);
+        ensure(
+            is_accepted,
+            &field("secure"),
+            "must be true, or browsers reject a cookie with SameSite=None",
+        )?;
         ensure(
             is_token(&self.name),
             "spec.affinity.sessionCookie.name",
             "must be the name of a cookie, such as cart-pod",
         )?;
-        let needs_secure =
-            ["__host-", "__secure-"].iter().any(|prefix| self.name.to_ascii_lowercase().starts_with(prefix));
         ensure(
-            self.secure || !needs_secure,
+            self.secure || !Self::needs_secure(&self.name),
             "spec.affinity.sessionCookie.secure",
             "must be true, or browsers reject a cookie with this name",
         )?;
@@ -268,6 +332,10 @@ impl TrafficPolicySpec {
             positive(limit.requests_per_second, "spec.rateLimit.requestsPerSecond")?;
             positive(limit.per_caller, "spec.rateLimit.perCaller")?;
         }
+        let is_buffer =
+            self.buffer_body_bytes.is_none_or(|bytes| (1..=MAX_BUFFER_BODY_BYTES).contains(&bytes));
+        ensure(is_buffer, "spec.bufferBodyBytes", format!("must be from 1 to {MAX_BUFFER_BODY_BYTES}"))?;
+        self.compression.iter().try_for_each(|compression| compression.validate("spec.compression"))?;
         let Some(Faults { delay, abort, .. }) = &self.faults else { return Ok(()) };
         delay.iter().try_for_each(|delay| percent(delay.percent, "spec.faults.delay.percent"))?;
         let Some(abort) = abort else { return Ok(()) };

@@ -14,8 +14,9 @@ mod tests;
 mod values;
 
 pub use access::{
-    AccessPolicySpec, AccessRuleSpec, AuthorizerKind, AuthorizerSpec, CONNECTION_FIELDS, CREDENTIAL_FIELDS,
-    GATEWAY_CLIENT_FIELDS, PodMtlsMode, REQUEST_FIELDS, TargetRef, TokenSpec,
+    AccessPolicySpec, AccessRuleSpec, AuthorizerSpec, CONNECTION_FIELDS, CREDENTIAL_FIELDS,
+    GATEWAY_CLIENT_FIELDS, HeaderMatchSpec, PodMtlsMode, REQUEST_FIELDS, TargetRef, TokenLocationSpec,
+    TokenSpec,
 };
 pub use egress::{
     EgressPolicySpec, EgressProtocol, EgressRuleSpec, MAX_EGRESS_DESTINATIONS, MAX_EGRESS_RULES, PortEntry,

@@ -10,7 +10,8 @@ use crate::duration::RouteDuration;
 use crate::filter::Filters;
 use crate::kind::ObjectKind;
 use crate::matches::RequestMatch;
-use crate::policy::TrafficPolicySpec;
+use crate::policy::{Affinity, TrafficPolicySpec};
+use crate::rule_policy::RulePolicy;
 use sealane_core::name::{ClusterName, ServiceKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -109,6 +110,12 @@ pub struct Rule<B> {
     pub timeouts: Timeouts,
     /// The retries.
     pub retry: Option<Retry>,
+    /// The rule's `sessionPersistence`. It replaces the affinity of a TrafficPolicy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_persistence: Option<Box<Affinity>>,
+    /// At a Gateway: the TrafficPolicies of the rule, and then those of its route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<RulePolicy>,
 }
 
 impl<B> Rule<B> {
@@ -171,6 +178,8 @@ impl<B> Rule<B> {
             backends: self.backends.iter().map(backend).collect(),
             timeouts: self.timeouts.clone(),
             retry: self.retry.clone(),
+            session_persistence: self.session_persistence.clone(),
+            policies: self.policies.clone(),
         }
     }
 }

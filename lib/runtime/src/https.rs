@@ -18,6 +18,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
@@ -77,6 +78,18 @@ pub enum ConnectFailure {
     Io(io::ErrorKind),
 }
 
+/// A GET request, or a POST if there is a body.
+fn build_request(uri: &Uri, posted: Option<Bytes>) -> Result<Request<Full<Bytes>>, HttpsError> {
+    let host = uri.authority().ok_or(HttpsError::InvalidUrl)?.as_str();
+    let path = uri.path_and_query().map_or("/", |p| p.as_str());
+    let request = if posted.is_some() { Request::post(path) } else { Request::get(path) };
+    request
+        .header(header::HOST, host)
+        .header(header::USER_AGENT, USER_AGENT)
+        .body(Full::new(posted.unwrap_or_default()))
+        .map_err(|_| HttpsError::InvalidUrl)
+}
+
 impl HttpsClient {
     /// Sends a GET request and returns the status and body.
     ///
@@ -96,6 +109,25 @@ impl HttpsClient {
         addresses: Vec<SocketAddr>,
     ) -> Result<(StatusCode, Bytes), HttpsError> {
         self.exchange(url, None, Some(addresses)).await
+    }
+
+    /// Like [`HttpsClient::get_from`] for an `http` URL, without TLS.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`HttpsClient::get`].
+    pub async fn get_in_plaintext(
+        &self,
+        url: &str,
+        addresses: &[SocketAddr],
+    ) -> Result<(StatusCode, Bytes), HttpsError> {
+        let request = build_request(&url.parse().map_err(|_| HttpsError::InvalidUrl)?, None)?;
+        let exchange = async {
+            let stream =
+                tokio::net::TcpStream::connect(addresses).await.map_err(|error| connect_error(&error))?;
+            self.send_request(stream, request).await
+        };
+        let limit = self.connect_timeout + self.response_timeout;
+        timeout(limit, exchange).await.map_err(|_| HttpsError::ResponseTimeout(limit))?
     }
 
     /// Sends a POST request and returns the status and body.
@@ -159,14 +191,7 @@ impl HttpsClient {
     ) -> Result<(TlsStream<EgressStream>, Request<Full<Bytes>>), HttpsError> {
         let uri: Uri = url.parse().map_err(|_| HttpsError::InvalidUrl)?;
         let target = EgressTarget::from_uri(&uri).filter(|t| t.tls).ok_or(HttpsError::InvalidUrl)?;
-        let host = uri.authority().ok_or(HttpsError::InvalidUrl)?.as_str();
-        let path = uri.path_and_query().map_or("/", |p| p.as_str());
-        let request = if posted.is_some() { Request::post(path) } else { Request::get(path) };
-        let request = request
-            .header(header::HOST, host)
-            .header(header::USER_AGENT, USER_AGENT)
-            .body(Full::new(posted.unwrap_or_default()))
-            .map_err(|_| HttpsError::InvalidUrl)?;
+        let request = build_request(&uri, posted)?;
         if addresses.is_none() {
             self.egress.resolve_next_hop(&target).await.map_err(|error| connect_error(&error))?;
         }
@@ -198,7 +223,7 @@ impl HttpsClient {
 
     async fn send_request(
         &self,
-        stream: TlsStream<EgressStream>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         request: Request<Full<Bytes>>,
     ) -> Result<(StatusCode, Bytes), HttpsError> {
         let (mut sender, connection) =

@@ -18,6 +18,11 @@ pub(crate) static EXTERNAL_SIGNATURE_ALGORITHMS: WebPkiSupportedAlgorithms = Web
         algorithm::ECDSA_P256_SHA384,
         algorithm::ECDSA_P384_SHA256,
         algorithm::ECDSA_P384_SHA384,
+        algorithm::ECDSA_P256_SHA512,
+        algorithm::ECDSA_P384_SHA512,
+        algorithm::ECDSA_P521_SHA256,
+        algorithm::ECDSA_P521_SHA384,
+        algorithm::ECDSA_P521_SHA512,
         algorithm::ED25519,
         algorithm::RSA_PSS_2048_8192_SHA256_LEGACY_KEY,
         algorithm::RSA_PSS_2048_8192_SHA384_LEGACY_KEY,
@@ -37,6 +42,10 @@ pub(crate) static EXTERNAL_SIGNATURE_ALGORITHMS: WebPkiSupportedAlgorithms = Web
         (
             SignatureScheme::ECDSA_NISTP256_SHA256,
             &[algorithm::ECDSA_P256_SHA256, algorithm::ECDSA_P384_SHA256],
+        ),
+        (
+            SignatureScheme::ECDSA_NISTP521_SHA512,
+            &[algorithm::ECDSA_P521_SHA512, algorithm::ECDSA_P384_SHA512, algorithm::ECDSA_P256_SHA512],
         ),
         (SignatureScheme::ED25519, &[algorithm::ED25519]),
         (SignatureScheme::RSA_PSS_SHA512, &[algorithm::RSA_PSS_2048_8192_SHA512_LEGACY_KEY]),

@@ -4,6 +4,7 @@
 //! - `svid`, `bundle`, `verify`: SVIDs, trust bundles and chain verification.
 //! - `cluster_root`: the roots that agents generate, and when they are due for renewal.
 //! - `spiffe_bundle`: the document of a SPIFFE bundle endpoint.
+//! - `jws`: key sets, and the verification of signed tokens.
 //! - `join_token`, `oidc`, `signed_statement`: join tokens, OIDC tokens, and statements signed with a member's key.
 //! - `tls`, `crypto_provider`, `post_quantum`: TLS configurations, the algorithms that they allow, and the process's
 //!   post-quantum mode.
@@ -22,6 +23,7 @@ pub mod csr;
 pub mod fixture;
 pub mod issue;
 pub mod join_token;
+pub mod jws;
 pub mod key;
 mod key_parameters;
 pub mod oidc;

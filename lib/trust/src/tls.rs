@@ -6,19 +6,21 @@ mod identity;
 mod policy;
 mod verifier;
 mod web;
+mod web_verifier;
 
 pub use crate::crypto_provider::{provider, web_client_provider, web_server_provider};
 pub use client::TlsClientConfig;
 pub use identity::{IdentityError, TlsIdentity};
 pub use policy::{AcceptAnySvid, PeerPolicy, TrustDomainPolicy};
 pub use web::{WebCertificate, WebCertificateError, web_server_config};
+pub use web_verifier::{WebRoots, WebServerVerifier};
 
 use crate::crypto_provider::provider_for;
 use crate::post_quantum::PostQuantumMode;
 use crate::svid::Svid;
 use crate::verify::VerifiedSvid;
 use rustls::server::ResolvesServerCert;
-use rustls::{ClientConfig, CommonState, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, CommonState, ServerConfig};
 use rustls_pki_types::CertificateDer;
 use std::sync::Arc;
 use verifier::ClientVerifier;
@@ -92,15 +94,16 @@ pub fn client_config(
 /// # Errors
 /// Fails if a root is invalid or there are none.
 pub fn web_client(roots: &[CertificateDer<'_>]) -> Result<ClientConfig, rustls::Error> {
-    let mut store = RootCertStore::empty();
-    for root in roots {
-        store.add(root.clone().into_owned())?;
-    }
-    if store.is_empty() {
-        return Err(rustls::Error::General("no certificate authority is known".to_owned()));
-    }
+    let roots = WebRoots::new(roots)
+        .ok_or_else(|| rustls::Error::General("no certificate authority is known".to_owned()))?;
+    let verifier =
+        Arc::new(WebServerVerifier { roots: Arc::new(roots), dns_names: Vec::new(), uris: Vec::new() });
     let builder = ClientConfig::builder_with_provider(Arc::new(web_client_provider()));
-    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(store).with_no_client_auth())
+    Ok(builder
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth())
 }
 
 /// The peer's identity on a connection made with [`server_config`] or [`client_config`]. Returns `None` during the handshake

@@ -22,7 +22,7 @@ pub enum WebCertificateError {
     #[error(transparent)]
     Pem(#[from] PemError),
     /// A certificate cannot be parsed.
-    #[error("a certificate is not valid X.509 version 3")]
+    #[error("a certificate is not valid X.509")]
     Malformed,
     /// There is no key.
     #[error("there is no unencrypted private key in PEM format")]
@@ -71,12 +71,7 @@ impl CertifiedKey {
             not_before: millis(leaf.validity().not_before),
             not_after: millis(leaf.validity().not_after),
         };
-        match rustls::sign::CertifiedKey::from_der(chain.clone(), key, &provider()) {
-            Ok(_) => Ok(parsed),
-            Err(rustls::Error::InconsistentKeys(_)) => Err(WebCertificateError::KeyMismatch),
-            Err(rustls::Error::InvalidCertificate(_)) => Err(WebCertificateError::Malformed),
-            Err(_) => Err(WebCertificateError::UnsupportedKey),
-        }
+        presentable_key(chain.clone(), key).map(|_| parsed)
     }
 
     /// Those of these DNS names and IP addresses for which the leaf is not valid.
@@ -90,6 +85,24 @@ impl CertifiedKey {
         }
         hosts
     }
+}
+
+/// Joins a chain with its key. Unlike rustls, it accepts version 1 and unknown critical extensions: only peers must judge those.
+///
+/// # Errors
+/// Fails if the key cannot sign, or does not match the first certificate.
+pub fn presentable_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<rustls::sign::CertifiedKey, WebCertificateError> {
+    let key =
+        provider().key_provider.load_private_key(key).map_err(|_| WebCertificateError::UnsupportedKey)?;
+    let leaf = chain.first().and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
+    let (_, leaf) = leaf.ok_or(WebCertificateError::Malformed)?;
+    if key.public_key().is_some_and(|own| *own != *leaf.public_key().raw) {
+        return Err(WebCertificateError::KeyMismatch);
+    }
+    Ok(rustls::sign::CertifiedKey::new(chain, key))
 }
 
 /// Checks root certificates. Returns them as PEM, without any other section of the text.

@@ -1,6 +1,7 @@
 //! Converts AccessPolicies and EgressPolicies to and from their protobuf messages. The agent encodes, and the proxy decodes.
 //!
 //! - This file: both kinds of policy.
+//! - `credentials`: the tokens and authorizers of access rules.
 //! - `drain`: the drains of an import's ports.
 //! - `health_advice`: the health reports of proxies, and the advice of their agent.
 //!
@@ -9,24 +10,24 @@
 //!
 //! This is not part of `sealane-proto`, so that the generated code and `sealane-route` build in parallel.
 
+mod credentials;
 pub mod drain;
 pub mod health_advice;
 
+use credentials::{decode_authorizer, decode_token, encode_authorizer, encode_token};
 use sealane_core::net::cidr::Cidr;
-use sealane_core::time::Millis;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_proto::{InvalidMessage, Wire, required_features};
 use sealane_route::access::{
-    AccessPolicy, AccessRule, Authorizer, AuthorizerProtocol, PathPattern, PolicyMode, RuleAction, TokenRule,
-    is_authorizer_header,
+    AccessPolicy, AccessRule, HeaderMatch, PathPattern, PolicyMode, RouteScope, RuleAction,
 };
 use sealane_route::egress::{EgressProtocol, EgressRule, StrictCheck, Via};
 use sealane_route::hostname::HostPattern;
+use sealane_route::kind::ObjectKind;
 use sealane_route::port_range::PortRange;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Encodes the mode of either kind of policy.
 #[must_use]
@@ -50,10 +51,25 @@ pub fn decode_mode(mode: wire::AccessMode) -> Option<PolicyMode> {
 /// Encodes an AccessPolicy, with the features that a proxy needs to enforce it.
 #[must_use]
 pub fn encode_access_policy(policy: &AccessPolicy) -> wire::AccessPolicy {
-    let AccessPolicy { name, mode, rules } = policy;
-    let rules: Vec<_> = rules.iter().map(encode_access_rule).collect();
-    let required_features = texts(required_features::of_rules(&rules));
-    wire::AccessPolicy { name: name.clone(), mode: encode_mode(*mode).into(), rules, required_features }
+    let AccessPolicy { name, mode, rules, route } = policy;
+    let message = wire::AccessPolicy {
+        name: name.clone(),
+        mode: encode_mode(*mode).into(),
+        rules: rules.iter().map(encode_access_rule).collect(),
+        route: route.clone().map(encode_route),
+        required_features: Vec::new(),
+    };
+    wire::AccessPolicy { required_features: texts(required_features::of_policy(&message)), ..message }
+}
+
+fn encode_route(RouteScope { route, kind, rule, section }: RouteScope) -> wire::RouteScope {
+    let rule = rule.and_then(|index| u32::try_from(index).ok());
+    wire::RouteScope { route, is_grpc_route: kind == ObjectKind::GrpcRoute, rule, section }
+}
+
+fn decode_route(wire::RouteScope { route, is_grpc_route, rule, section }: wire::RouteScope) -> RouteScope {
+    let kind = if is_grpc_route { ObjectKind::GrpcRoute } else { ObjectKind::HttpRoute };
+    RouteScope { route, kind, rule: rule.map(|index| index as usize), section }
 }
 
 /// Decodes an AccessPolicy.
@@ -65,7 +81,12 @@ pub fn decode_access_policy(message: wire::AccessPolicy) -> Result<AccessPolicy,
         let rule = format!("is not known to this proxy: upgrade the proxy (policy {})", message.name);
         InvalidMessage::new("access.mode", rule)
     })?;
-    Ok(AccessPolicy { name: message.name, mode, rules: decode_access_rules(message.rules)? })
+    Ok(AccessPolicy {
+        name: message.name,
+        mode,
+        rules: decode_access_rules(message.rules)?,
+        route: message.route.map(decode_route),
+    })
 }
 
 fn encode_access_rule(rule: &AccessRule) -> wire::AccessRule {
@@ -78,6 +99,7 @@ fn encode_access_rule(rule: &AccessRule) -> wire::AccessRule {
         ports,
         methods,
         paths,
+        headers,
         token,
         authorizer,
         action,
@@ -91,6 +113,11 @@ fn encode_access_rule(rule: &AccessRule) -> wire::AccessRule {
         ports: ports.iter().copied().map(u32::from).collect(),
         methods: methods.clone(),
         paths: texts(paths),
+        headers: headers
+            .iter()
+            .cloned()
+            .map(|HeaderMatch { name, values, not_values }| wire::HeaderMatch { name, values, not_values })
+            .collect(),
         token: token.as_deref().map(encode_token),
         authorizer: authorizer.as_deref().map(encode_authorizer),
         deny: match action {
@@ -116,6 +143,7 @@ fn decode_access_rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMe
         ports,
         methods,
         paths,
+        headers,
         token,
         authorizer,
         deny,
@@ -129,7 +157,11 @@ fn decode_access_rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMe
         ports: decode_ports(&ports, "access.rules.ports")?,
         methods,
         paths: parse_each(&paths, "access.rules.paths", PathPattern::parse)?,
-        token: token.map(decode_token).map(Arc::new),
+        headers: headers
+            .into_iter()
+            .map(|wire::HeaderMatch { name, values, not_values }| HeaderMatch { name, values, not_values })
+            .collect(),
+        token: token.map(decode_token).transpose()?.map(Arc::new),
         authorizer: authorizer.map(decode_authorizer).transpose()?.map(Arc::new),
         action: match deny {
             None => RuleAction::Allow,
@@ -137,64 +169,6 @@ fn decode_access_rule(message: wire::AccessRule) -> Result<AccessRule, InvalidMe
                 RuleAction::Deny { exceptions: decode_access_rules(exceptions)? }
             }
         },
-    })
-}
-
-fn encode_token(token: &TokenRule) -> wire::TokenRule {
-    let TokenRule { issuer, audiences, claims, key_set } = token.clone();
-    let claims = claims.into_iter().map(|(name, values)| (name, wire::ClaimValues { values })).collect();
-    wire::TokenRule { issuer, audiences, claims, key_set }
-}
-
-fn decode_token(message: wire::TokenRule) -> TokenRule {
-    let wire::TokenRule { issuer, audiences, claims, key_set } = message;
-    let claims = claims.into_iter().map(|(name, claim)| (name, claim.values)).collect();
-    TokenRule { issuer, audiences, claims, key_set }
-}
-
-fn encode_authorizer(authorizer: &Authorizer) -> wire::Authorizer {
-    let protocol = match authorizer.protocol {
-        AuthorizerProtocol::Grpc => wire::AuthorizerProtocol::Grpc,
-        AuthorizerProtocol::Http => wire::AuthorizerProtocol::Http,
-    };
-    wire::Authorizer {
-        service: Some(authorizer.service.to_wire()),
-        is_import: authorizer.is_import,
-        port: authorizer.port.into(),
-        protocol: protocol.into(),
-        timeout_ms: u32::try_from(authorizer.timeout.as_millis()).unwrap_or(u32::MAX),
-        path_prefix: authorizer.path_prefix.clone(),
-        request_headers: authorizer.request_headers.clone(),
-        response_headers: authorizer.response_headers.clone(),
-        policy_created_ms: authorizer.policy_created.0,
-    }
-}
-
-fn decode_authorizer(message: wire::Authorizer) -> Result<Authorizer, InvalidMessage> {
-    let protocol = match message.protocol() {
-        wire::AuthorizerProtocol::Grpc => AuthorizerProtocol::Grpc,
-        wire::AuthorizerProtocol::Http => AuthorizerProtocol::Http,
-        wire::AuthorizerProtocol::Unspecified => {
-            return Err(InvalidMessage::new(
-                "authorizer.protocol",
-                "is not known to this proxy: upgrade the proxy",
-            ));
-        }
-    };
-    if !message.request_headers.iter().chain(&message.response_headers).all(|name| is_authorizer_header(name))
-    {
-        return Err(InvalidMessage::new("authorizer", "lists a header that may not be copied"));
-    }
-    Ok(Authorizer {
-        service: field::required(message.service, "authorizer.service")?,
-        is_import: message.is_import,
-        port: field::port(message.port, "authorizer.port")?,
-        protocol,
-        timeout: Duration::from_millis(message.timeout_ms.into()).min(Authorizer::MAX_TIMEOUT),
-        path_prefix: message.path_prefix,
-        request_headers: message.request_headers,
-        response_headers: message.response_headers,
-        policy_created: Millis(message.policy_created_ms),
     })
 }
 

@@ -1,5 +1,10 @@
 use super::*;
 use sealane_core::name::ServiceKey;
+use sealane_core::time::Millis;
+use sealane_route::access::{
+    Authorizer, AuthorizerKind, AuthorizerProtocol, TokenLocation, TokenRule, TokenSource,
+};
+use std::time::Duration;
 
 /// The literals name every field, so a new field does not compile until the round trips cover it.
 fn access_rule(action: RuleAction) -> AccessRule {
@@ -8,10 +13,25 @@ fn access_rule(action: RuleAction) -> AccessRule {
         audiences: texts(["cart"]),
         claims: [("scope".to_owned(), texts(["write"]))].into(),
         key_set: "keys".to_owned(),
+        accepts_any_audience: true,
+        is_optional: true,
+        source: TokenSource {
+            locations: vec![
+                TokenLocation::Header { name: "x-token".to_owned(), prefix: "Token ".to_owned() },
+                TokenLocation::Cookie("session".to_owned()),
+                TokenLocation::QueryParameter("token".to_owned()),
+            ],
+            is_from_authorizer: true,
+        },
+        claim_headers: [("x-email".to_owned(), "email".to_owned())].into(),
+        payload_header: Some("x-payload".to_owned()),
     };
     let authorizer = Authorizer {
         service: ServiceKey::parse("auth/opa").unwrap(),
-        is_import: true,
+        kind: AuthorizerKind::ServiceImport,
+        path: "/oauth2/auth".to_owned(),
+        admit_statuses: vec![200, 202],
+        client_headers: texts(["set-cookie"]),
         port: 9191,
         protocol: AuthorizerProtocol::Http,
         timeout: Duration::from_millis(250),
@@ -32,6 +52,7 @@ fn access_rule(action: RuleAction) -> AccessRule {
         token: Some(Arc::new(token)),
         authorizer: Some(Arc::new(authorizer)),
         action,
+        headers: Vec::new(),
     }
 }
 
@@ -54,7 +75,7 @@ fn every_field_survives_the_round_trip() {
     let allow = access_rule(RuleAction::Allow);
     let rules = vec![access_rule(RuleAction::Deny { exceptions: vec![allow.clone()] }), allow];
     for mode in [PolicyMode::Enforce, PolicyMode::Audit] {
-        let policy = AccessPolicy { name: "shop/cart".to_owned(), mode, rules: rules.clone() };
+        let policy = AccessPolicy { name: "shop/cart".to_owned(), mode, rules: rules.clone(), route: None };
         assert_eq!(decode_access_policy(encode_access_policy(&policy)), Ok(policy));
     }
     assert_eq!(decode_egress_rule(encode_egress_rule(&egress_rule())), Ok(egress_rule()));

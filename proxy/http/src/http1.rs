@@ -3,6 +3,7 @@
 //! Messages are forwarded as their own bytes. [`steps`] has the order in which a request is handled.
 
 mod buffer;
+mod buffered_body;
 mod client_probe;
 mod edit;
 mod request;
@@ -13,7 +14,7 @@ mod translated;
 mod upstreams;
 
 use crate::budget::{self, Purpose};
-use crate::codec::{BodyScanner, RequestHead, ResponseHead, parse_request};
+use crate::codec::{BodyFraming, BodyScanner, RequestHead, ResponseHead, parse_request};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
@@ -152,7 +153,10 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
     filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> ConnectionEnd {
+    let edge_limits = connection.limits.edge;
     let end = loop {
+        // The plan of the last request may have lowered them.
+        connection.limits.edge = edge_limits;
         let Some(head) = connection.read_head(&mut close).await.transpose() else {
             break ConnectionEnd::Close;
         };
@@ -266,7 +270,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
     /// Runs the filters of one request, and then answers or forwards it.
     async fn forward<D: Dispatch>(
         &mut self,
-        head: RequestHead,
+        mut head: RequestHead,
         mut filters: impl RequestFilter<D>,
         plan: &mut LazyPlan,
         dispatch: &mut D,
@@ -282,6 +286,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 return Box::pin(self.respond(&head, &response, edits, must_close, dispatch)).await;
             }
             Err(after) => return after,
+        }
+        self.limits = plan.limits(self.limits);
+        if let Some(max_bytes) = plan.buffer_body_bytes().filter(|_| head.body == BodyFraming::Chunked) {
+            head = match Box::pin(self.buffer_body(head, max_bytes)).await {
+                Ok(head) => head,
+                Err(after) => return after,
+            };
         }
         self.send(head, plan.0.as_deref(), must_close, dispatch, |_, _| {}).await
     }

@@ -161,7 +161,10 @@ async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D
                 close.on_request();
                 closing.reset();
                 let dispatch = dispatch();
-                if dispatch.closes_connection() {
+                // WebSockets last, and a browser opens no other connection when they have taken all streams of this one.
+                let is_crowded =
+                    client.edge_id.is_some() && exchanges.len() >= client.limits.max_streams as usize / 2;
+                if dispatch.closes_connection() || is_crowded && exchange::is_websocket(&request) {
                     connection.graceful_shutdown();
                 }
                 if dispatch.admit().is_err() {

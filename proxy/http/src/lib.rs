@@ -22,6 +22,7 @@
 //! - `error`, `refuse`: the proxy's own error responses.
 //! - `subrequest`, `refusal`: the proxy's own request to an authorizer; an authorizer's refusal, as the client gets it.
 //! - `plan`, `mirror`, `mirror_task`: what a route does to one request; the copy that a mirror gets.
+//! - `compression`, `http1::buffered_body`: compress a response; give a request's body a declared length.
 //! - `limits`, `budget`: the adjustable limits; the memory for large heads and retry copies.
 //! - `observer`: finds the requests and responses in relayed bytes, and changes nothing.
 //! - `identity_header`: replaces the header with the caller's identity, and removes those that only an authorizer may set.
@@ -34,6 +35,7 @@ mod attempt;
 mod budget;
 mod client_pools;
 pub mod codec;
+mod compression;
 mod dispatch;
 mod edge;
 mod error;
@@ -72,6 +74,7 @@ mod write_batch;
 mod write_rate;
 
 pub use attempt::{AttemptTracker, EndedAttempt};
+pub use compression::ResponseCompression;
 pub use dispatch::Dispatch;
 pub use edge::serve_edge;
 pub use error::{ProxyError, ProxyErrorKind};

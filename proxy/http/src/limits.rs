@@ -56,6 +56,12 @@ impl Limits {
         self.edge.map(|edge| Duration::from_secs(edge.idle_timeout_seconds.into()))
     }
 
+    /// Lowers the size limit of a public client's bodies.
+    pub(crate) fn limit_body(&mut self, max_bytes: u64) {
+        let max_bytes = max_bytes.min(self.max_body_bytes());
+        self.edge.iter_mut().for_each(|edge| edge.max_body_bytes = Some(max_bytes));
+    }
+
     pub(crate) fn max_body_bytes(&self) -> u64 {
         self.edge.and_then(|edge| edge.max_body_bytes).unwrap_or(u64::MAX)
     }

@@ -1,5 +1,6 @@
 //! What filters do to one request: edits, mirrors, or a response from the proxy itself.
 
+use crate::compression::ResponseCompression;
 use crate::error::ProxyError;
 use crate::limits::Limits;
 use crate::mirror::MirrorSender;
@@ -20,6 +21,18 @@ impl LazyPlan {
         self.0.get_or_insert_default()
     }
 
+    /// The limits of this request.
+    pub(crate) fn limits(&self, mut limits: Limits) -> Limits {
+        if let Some(max_bytes) = self.0.as_ref().and_then(|plan| plan.max_body_bytes) {
+            limits.limit_body(max_bytes);
+        }
+        limits
+    }
+
+    pub(crate) fn buffer_body_bytes(&self) -> Option<u32> {
+        self.0.as_ref()?.buffer_body_bytes
+    }
+
     pub(crate) fn response_edits(&self) -> &[HeaderEdit] {
         self.0.as_ref().map_or(&[], |plan| &plan.response_edits)
     }
@@ -38,6 +51,14 @@ pub struct RequestPlan {
     pub response_edits: Vec<HeaderEdit>,
     /// The mirrors. Each gets the edited request.
     pub mirrors: Vec<MirrorSender>,
+    /// The query parameters that `target` lacks. A later change of the target must not bring them back.
+    pub removed_parameters: Vec<String>,
+    /// For a public client: a further limit on the size of the body.
+    pub max_body_bytes: Option<u64>,
+    /// For a public client: the size up to which a body without a declared length is buffered, to get one.
+    pub buffer_body_bytes: Option<u32>,
+    /// The compression of the response.
+    pub compression: Option<Box<ResponseCompression>>,
 }
 
 impl RequestPlan {

@@ -42,6 +42,11 @@ pub trait EndpointSelector: Send {
         UpstreamProtocol::AsClient
     }
 
+    /// Whether the backend itself terminates TLS. Called after the filters, by [`serve_edge`](crate::serve_edge).
+    fn has_tls_backend(&self) -> bool {
+        false
+    }
+
     /// Ready when the next attempt may begin: after an injected delay, a circuit breaker's queue or a retry's backoff.
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
         Poll::Ready(Ok(()))

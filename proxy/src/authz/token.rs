@@ -1,4 +1,4 @@
-//! Checks the bearer token of a request against access rules.
+//! Checks the token of a request against access rules.
 //!
 //! A cached token is checked without waiting. Any other needs a signature verification, which costs more CPU than a whole request.
 //! Verifications therefore wait in one queue for each caller, and each lets the other tasks run first. A flood of bad tokens then
@@ -10,7 +10,7 @@ use crate::authz::key_sets::KeyStore;
 use cache::{CachedToken, TokenCache};
 use sealane_core::time::Millis;
 use sealane_http::PeerBucket;
-use sealane_jwt::{Token, bearer_token};
+use sealane_jwt::Token;
 use sealane_route::access::{PolicyMode, TokenError, TokenRule};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Mutex;
@@ -35,11 +35,10 @@ pub(crate) struct RequestToken {
 }
 
 impl TokenVerifier {
-    /// Reads the token of an `Authorization` header.
-    pub(crate) fn read(&self, authorization: &[u8], now: Millis) -> RequestToken {
+    /// Reads what a request has as its token.
+    pub(crate) fn read(&self, text: Result<&[u8], TokenError>, now: Millis) -> RequestToken {
         let parse = |text| Token::parse(text).map(CachedToken::new);
-        let token =
-            bearer_token(authorization).and_then(|text| self.cache.get(text).map_or_else(|| parse(text), Ok));
+        let token = text.and_then(|text| self.cache.get(text).map_or_else(|| parse(text), Ok));
         RequestToken { token, received: now, verified: Vec::new(), unverified: None }
     }
 
@@ -121,6 +120,18 @@ impl RequestToken {
             });
         self.unverified = unverified;
         result
+    }
+
+    /// The headers that a rule sets. Call it only after [`Self::check`] has passed.
+    pub(crate) fn header_values<'a>(
+        &'a self,
+        rule: &'a TokenRule,
+    ) -> impl Iterator<Item = (&'a str, String)> {
+        self.token.iter().flat_map(|cached| {
+            let payload =
+                rule.payload_header.as_deref().map(|name| (name, cached.token.encoded_payload().to_owned()));
+            rule.claim_header_values(cached.token.claims()).chain(payload)
+        })
     }
 
     /// Whether a rule has asked for a signature that is not verified yet.

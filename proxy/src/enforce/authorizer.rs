@@ -1,19 +1,21 @@
-//! The filter that asks the external authorizer of the access rule that a request has matched.
+//! The filter that asks the external authorizer of the access rule that a request has matched, and checks the tokens that it supplies.
 
-use super::{AccessOutcome, Enforcer, ProtectedHeaders};
+use super::protected_headers::VisibleRequest;
+use super::tokens::TokenVerification;
+use super::{AccessOutcome, CallerPolicy, Enforcer, denial};
 use crate::authz::audit::AuditOutcome;
 use crate::authz::ext_authz::CheckError;
-use crate::authz::ext_authz::answer::CheckAnswer;
+use crate::authz::ext_authz::answer::{Admission, CheckAnswer};
 use crate::authz::ext_authz::request::CheckRequest;
 use crate::outbound::http::authorizer::AuthorizerError;
 use futures::future::{BoxFuture, err};
 use http::StatusCode;
 use sealane_http::{
-    AuthorizerRefusal, FilterAction, FilterContext, FilterStage, LazyPlan, LocalResponse, ProxyError,
-    ProxyErrorKind, RequestFields, RequestFilter,
+    AuthorizerRefusal, FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse,
+    ProxyError, ProxyErrorKind, RequestFields, RequestFilter,
 };
 use sealane_route::access::{Authorizer, AuthorizerCall, DenialCause, PolicyMode};
-use sealane_route::matches::RouteRequest;
+use sealane_route::matches::{RouteRequest, without_query_parameters};
 use sealane_trust::clock;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -22,14 +24,16 @@ type CheckResult = Result<CheckAnswer, AuthorizerError>;
 
 pub(crate) struct AuthorizerFilter<'a, E> {
     enforcer: E,
-    protected_headers: Option<ProtectedHeaders>,
+    policy: Arc<CallerPolicy>,
     /// The check, while the request waits for it.
     check: Option<BoxFuture<'a, CheckResult>>,
+    /// Present once the authorizer has admitted a request whose token may come from it.
+    verification: Option<TokenVerification<'a>>,
 }
 
 impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
-    pub(super) fn new(enforcer: E, protected_headers: Option<ProtectedHeaders>) -> Self {
-        AuthorizerFilter { enforcer, protected_headers, check: None }
+    pub(super) fn new(enforcer: E, policy: Arc<CallerPolicy>) -> Self {
+        AuthorizerFilter { enforcer, policy, check: None, verification: None }
     }
 
     /// Reports a refusal or a failure, and returns what happens to the request. Audit mode changes nothing.
@@ -52,9 +56,11 @@ impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
             denial
         };
         let response = match result {
-            Ok(CheckAnswer::Admit(edits)) => {
-                if is_enforced && !edits.is_empty() {
-                    plan.edit().request_edits.extend(edits);
+            Ok(CheckAnswer::Admit(admission)) => {
+                if is_enforced {
+                    plan_admission(&admission, request, plan);
+                    access.tokens.add_authorizer_headers(admission.request_headers);
+                    access.admitted_by.push(Arc::clone(&call.authorizer));
                 }
                 return FilterAction::Continue;
             }
@@ -85,6 +91,25 @@ impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
     }
 }
 
+fn plan_admission(admission: &Admission, request: &impl RouteRequest, plan: &mut LazyPlan) {
+    if *admission == Admission::default() {
+        return;
+    }
+    let (Admission { request_headers, client_headers, removed_headers, removed_parameters }, plan) =
+        (admission, plan.edit());
+    let add = |(name, value): &(String, Vec<u8>)| HeaderEdit::add(name.clone(), value.clone());
+    let replaced = request_headers.iter().map(|(name, _)| name).chain(removed_headers);
+    plan.request_edits
+        .extend(replaced.flat_map(|name| [name.clone(), name.replace('-', "_")]).map(HeaderEdit::remove));
+    plan.request_edits.extend(request_headers.iter().map(add));
+    plan.response_edits.extend(client_headers.iter().map(add));
+    if !removed_parameters.is_empty() {
+        let target = plan.target.as_deref().unwrap_or(request.target());
+        plan.target = Some(without_query_parameters(target, removed_parameters));
+        plan.removed_parameters.extend_from_slice(removed_parameters);
+    }
+}
+
 fn begin_check<'a>(
     enforcer: &impl Enforcer<'a>,
     authorizer: &Arc<Authorizer>,
@@ -106,16 +131,42 @@ impl<'a, E: Enforcer<'a>, D: AsMut<AccessOutcome>> RequestFilter<D> for Authoriz
         cx: &mut Context<'_>,
     ) -> Poll<FilterAction> {
         let outcome: &mut AccessOutcome = context.dispatch.as_mut();
-        let Some(call) = &outcome.authorizer else {
-            outcome.protected_headers = self.protected_headers.take().map(|names| names.for_request(None));
+        let protected = self.policy.protected_headers.as_ref();
+        if self.verification.is_none() {
+            let asked = outcome.authorizer.as_ref().map(|call| &*call.authorizer);
+            outcome.protected_headers = protected.map(|names| names.for_request(asked));
+            let Some(call) = outcome.authorizer.clone() else { return Poll::Ready(FilterAction::Continue) };
+            let check = self.check.get_or_insert_with(|| {
+                // A later authorizer sees what the earlier ones have set, instead of the client's values.
+                let is_first = outcome.admitted_by.is_empty();
+                let hidden =
+                    protected.map_or(&[][..], |own| if is_first { own.of_claims() } else { &own.names });
+                let request =
+                    VisibleRequest { head: context.head, hidden, replaced: &outcome.tokens.from_authorizers };
+                begin_check(&self.enforcer, &call.authorizer, &request)
+            });
+            let result = ready!(check.as_mut().poll(cx));
+            self.check = None;
+            let action = self.apply(&call, result, context.request, context.plan, outcome);
+            if matches!(action, FilterAction::Respond(_)) || call.mode == PolicyMode::Audit {
+                return Poll::Ready(action);
+            }
+        }
+        let Some(rules) = self.policy.rules.as_ref().filter(|rules| rules.reads_authorizer_tokens()) else {
             return Poll::Ready(FilterAction::Continue);
         };
-        let check =
-            self.check.get_or_insert_with(|| begin_check(&self.enforcer, &call.authorizer, context.head));
-        let result = ready!(check.as_mut().poll(cx));
-        self.check = None;
-        outcome.protected_headers =
-            self.protected_headers.take().map(|names| names.for_request(Some(&call.authorizer)));
-        Poll::Ready(self.apply(&call.clone(), result, context.request, context.plan, outcome))
+        let (visible, AccessOutcome { tokens, admitted_by, .. }) =
+            (self.policy.visible(context.head), outcome);
+        let decision = ready!(self.verification.get_or_insert_default().poll(
+            &self.enforcer,
+            tokens,
+            visible,
+            cx,
+            |check| { rules.decide_after_authorizers(admitted_by, &visible, check) }
+        ));
+        if !decision.denied.is_empty() {
+            self.enforcer.record_decision(&decision);
+        }
+        Poll::Ready(denial::respond(&decision.denied, E::PROTECTS, context.request, context.plan))
     }
 }

@@ -235,8 +235,7 @@ mod tests {
     #[test]
     fn reports_when_a_policy_needs_ports_that_are_not_captured() {
         let rules = vec![AccessRule { ports: vec![80], ..AccessRule::deny_all() }];
-        let deny =
-            AccessTable::from_iter([AccessPolicy { name: String::new(), mode: PolicyMode::Enforce, rules }]);
+        let deny = AccessTable::from_iter([AccessPolicy::new("", PolicyMode::Enforce, rules)]);
         for (captured, access, expected) in [
             (PortSet::All, &deny, [false; 3]),
             (PortSet::from_filter([80]), &deny, [false, true, true]),

@@ -1,12 +1,12 @@
-//! Who may enter: the AccessPolicies and the rate limit of the Gateway.
+//! Who may enter: the AccessPolicies and the rate limits of the Gateway and of its routes.
 //!
 //! Invariant: a refusal tells the client nothing about the policies. Only the reports to the agent name them.
 
-mod check;
 mod client;
 mod connection;
 mod report;
+mod selection;
 
-pub(crate) use check::{AccessCheck, AccessInput};
-pub(crate) use client::ClientAccess;
+pub(crate) use client::{ClientAccess, IngressEnforcer};
 pub(crate) use connection::ConnectionAccess;
+pub(crate) use selection::{PolicySelection, RuleId};

@@ -1,7 +1,8 @@
 //! Serves the HTTP requests of an outside client. From its rule on, a request takes the same path as one of a sidecar.
 
-mod filter;
+mod filters;
 mod headers;
+mod normalize;
 
 use super::access::ClientAccess;
 use crate::config::snapshot::ConfigSnapshot;
@@ -13,9 +14,12 @@ use crate::outbound::http::{
     BackendMetricsCache, HttpClient, OutboundDispatch, TraceContextFilter, relay_upgraded,
 };
 use crate::telemetry::reject_reason::RejectReason;
-use filter::IngressFilter;
+use filters::ingress_filters;
+use normalize::NormalizeFilter;
 use sealane_http::http1::ConnectionEnd;
-use sealane_http::{EdgeLimits, FilterList, Limits, PeerBucket, RequestLimiter, serve_edge};
+use sealane_http::{
+    EdgeLimits, FilterList, Limits, PeerBucket, ProxyError, ProxyErrorKind, RequestLimiter, serve_edge,
+};
 use sealane_ingress::config::ClientValidation;
 use sealane_ingress::forwarded::ClientOrigin;
 use sealane_ingress::settings::IngressSettings;
@@ -23,6 +27,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// How long idle connections stay open in a drain. A busy HTTP/1 client gets `Connection: close` in that time, so that its
@@ -44,6 +49,8 @@ pub(crate) struct IngressClient {
 /// The result of a client's TLS handshake.
 #[derive(Debug)]
 pub(crate) struct ClientTls {
+    /// In lower case; empty if the client sent none.
+    pub(crate) server_name: String,
     /// The name of the listener that the server name selected.
     pub(crate) listener: String,
     /// How the handshake checked the client's certificate.
@@ -71,6 +78,29 @@ struct ConnectionState<'a> {
     access: ClientAccess,
     request_limiter: Arc<RequestLimiter>,
     metrics: BackendMetricsCache,
+    /// The listener's port, for `X-Forwarded-Port`.
+    port_text: String,
+    /// Closes the connection gracefully, because no listener would accept its handshake any more.
+    outdated: Notify,
+}
+
+impl ConnectionState<'_> {
+    /// Fails if the client's certificate would now be checked in another way.
+    fn check_handshake(&self, snapshot: &ConfigSnapshot) -> Result<(), ProxyError> {
+        if self.client.tls.as_ref().is_some_and(|tls| tls.is_outdated(snapshot)) {
+            let details = "the listener's client certificate validation has changed since the handshake";
+            return Err(ProxyError::new(ProxyErrorKind::Misdirected, details));
+        }
+        Ok(())
+    }
+
+    fn forwarded_port(&self, origin: &ClientOrigin) -> &str {
+        match origin.dialled(&self.peer, self.client.port).port {
+            443 => "443",
+            80 => "80",
+            _ => &self.port_text,
+        }
+    }
 }
 
 /// The bucket in which the requests of a client count against the limits of requests in flight.
@@ -78,11 +108,10 @@ fn source_bucket(address: IpAddr) -> PeerBucket {
     PeerBucket::of(sealane_runtime::acceptor::source(address))
 }
 
-fn edge_limits(settings: &IngressSettings, base: Limits) -> Limits {
+fn edge_limits(settings: &IngressSettings, is_http_proxy: bool, base: Limits) -> Limits {
     let IngressSettings {
         head_timeout_seconds,
         body_timeout_seconds,
-        idle_timeout_seconds,
         max_body_bytes,
         stream_window_bytes,
         ..
@@ -93,7 +122,7 @@ fn edge_limits(settings: &IngressSettings, base: Limits) -> Limits {
         edge: Some(EdgeLimits {
             head_timeout_seconds,
             body_timeout_seconds,
-            idle_timeout_seconds,
+            idle_timeout_seconds: settings.idle_timeout_seconds_for(is_http_proxy),
             max_body_bytes,
             stream_window_bytes,
         }),
@@ -111,7 +140,11 @@ pub(crate) async fn serve(
     stream.reset_on_drop();
     let Some(ingress) = context.current.load().ingress.clone() else { return };
     let caller = HttpClient::new(context, client.peer, None, ingress.service.clone());
-    let limits = edge_limits(&ingress.settings, caller.limits());
+    let limits = edge_limits(
+        &ingress.settings,
+        ingress.trust.forwarded_headers.contains(client.peer.ip()),
+        caller.limits(),
+    );
     let request_limiter = Arc::clone(&ingress.request_limiter);
     // A long connection must not keep old routes in memory.
     drop(ingress);
@@ -124,13 +157,17 @@ pub(crate) async fn serve(
         access: ClientAccess::new(context, client.port),
         request_limiter,
         metrics: BackendMetricsCache::default(),
+        port_text: client.port.to_string(),
+        outdated: Notify::new(),
         client,
     };
-    let shutdown = async {
+    let drained = async {
         context.connections.drain.wait_draining().await;
         sleep(DRAIN_IDLE_DELAY).await;
     };
-    let filters = || FilterList::of(IngressFilter::new(&state)).then(TraceContextFilter);
+    let shutdown = async { until(drained, state.outdated.notified()).await.unwrap_or_default() };
+    let filters =
+        || FilterList::of(NormalizeFilter::new(&state, ingress_filters(&state))).then(TraceContextFilter);
     let dispatch = || {
         let is_outdated =
             state.client.tls.as_ref().is_some_and(|tls| tls.is_outdated(&context.current.load()));

@@ -1,4 +1,4 @@
-//! PROXY protocol version 2: the header in which a load balancer sends the client's address.
+//! The PROXY protocol, in versions 1 and 2: the header in which a load balancer sends the client's address.
 //!
 //! Only configured source ranges are trusted, and all their connections must start with a header. From any other source a
 //! header is rejected as invalid TLS. The admin port only skips a header, and never uses its address.
@@ -19,12 +19,14 @@ const FIXED_HEADER_LEN: usize = 16;
 /// The size limit after the fixed part. Addresses take 36 bytes, and load balancers add a few hundred in TLVs.
 const MAX_PAYLOAD_LEN: usize = 2048;
 
+/// The start of a header of version 1, and its size limit with the line's end.
+const V1_PREFIX: &[u8] = b"PROXY ";
+const MAX_V1_LEN: usize = 107;
+
 /// A missing or invalid PROXY protocol header.
 #[derive(Debug, thiserror::Error)]
 enum ProxyHeaderError {
-    #[error(
-        "it does not begin with a PROXY protocol header of version 2: enable PROXY protocol v2 on the load balancer"
-    )]
+    #[error("it does not begin with a PROXY protocol header: enable the PROXY protocol on the load balancer")]
     NoHeader,
     #[error("its PROXY protocol header is damaged")]
     Damaged,
@@ -73,23 +75,55 @@ pub(crate) async fn read_client_address(
 
 /// Reads exactly the header. Returns `None` if the load balancer closes without data, as in a health check.
 async fn read_header(stream: &mut TcpStream) -> Result<Option<ProxyHeaderSource>, ProxyHeaderError> {
-    let mut head = [0u8; FIXED_HEADER_LEN];
-    if stream.peek(&mut head[..1]).await? == 0 {
+    let mut first = [0u8; 1];
+    if stream.peek(&mut first).await? == 0 {
         return Ok(None);
     }
-    // The first message of another protocol may be shorter than the fixed part.
-    if head[0] != PROXY_V2_SIGNATURE[0] {
-        return Err(ProxyHeaderError::NoHeader);
-    }
+    // The first message of another protocol may be shorter than a header.
+    let source = match first[0] {
+        byte if byte == PROXY_V2_SIGNATURE[0] => read_v2(stream).await?,
+        byte if byte == V1_PREFIX[0] => read_v1(stream).await?,
+        _ => return Err(ProxyHeaderError::NoHeader),
+    };
+    let is_health_check = source == ProxyHeaderSource::Balancer && stream.peek(&mut first).await? == 0;
+    Ok((!is_health_check).then_some(source))
+}
+
+async fn read_v2(stream: &mut TcpStream) -> Result<ProxyHeaderSource, ProxyHeaderError> {
+    let mut head = [0u8; FIXED_HEADER_LEN];
     stream.read_exact(&mut head).await?;
     let (kind, length) = parse_fixed_header(&head)?;
     let mut rest = vec![0u8; length];
     stream.read_exact(&mut rest).await?;
-    let source = parse_source(kind, &rest)?;
-    if source == ProxyHeaderSource::Balancer && stream.peek(&mut head[..1]).await? == 0 {
-        return Ok(None);
+    parse_source(kind, &rest)
+}
+
+async fn read_v1(stream: &mut TcpStream) -> Result<ProxyHeaderSource, ProxyHeaderError> {
+    let (mut line, mut length) = ([0u8; MAX_V1_LEN], 0);
+    while length < MAX_V1_LEN && !line[..length].ends_with(b"\n") {
+        let rest = &mut line[length..];
+        let arrived = stream.peek(rest).await?;
+        let wanted =
+            rest[..arrived].iter().position(|byte| *byte == b'\n').map_or(arrived.max(1), |end| end + 1);
+        length += stream.read_exact(&mut rest[..wanted]).await?;
+        if !line.starts_with(&V1_PREFIX[..length.min(V1_PREFIX.len())]) {
+            return Err(ProxyHeaderError::NoHeader);
+        }
     }
-    Ok(Some(source))
+    parse_v1(&line[..length]).ok_or(ProxyHeaderError::Damaged)
+}
+
+/// Parses a line such as `PROXY TCP4 192.0.2.7 192.0.2.1 4096 80`, with its CRLF.
+fn parse_v1(line: &[u8]) -> Option<ProxyHeaderSource> {
+    let fields = str::from_utf8(line.strip_prefix(V1_PREFIX)?.strip_suffix(b"\r\n")?).ok()?;
+    match Vec::from_iter(fields.split(' '))[..] {
+        ["UNKNOWN", ..] => Some(ProxyHeaderSource::Balancer),
+        [family @ ("TCP4" | "TCP6"), address, _, port, _] => {
+            let client = SocketAddr::new(address.parse().ok()?, port.parse().ok()?);
+            (client.is_ipv4() == (family == "TCP4")).then_some(ProxyHeaderSource::Client(client))
+        }
+        _ => None,
+    }
 }
 
 /// Discards the header if the connection begins with one, and returns whether it did.
@@ -97,9 +131,9 @@ async fn read_header(stream: &mut TcpStream) -> Result<Option<ProxyHeaderSource>
 /// # Errors
 /// Fails if the header is damaged, or on a socket error.
 pub(crate) async fn skip_header(stream: &mut TcpStream) -> io::Result<bool> {
-    let mut first = [0u8; 1];
-    // No HTTP method begins with the first byte of the PROXY protocol signature.
-    if stream.peek(&mut first).await? == 0 || first[0] != PROXY_V2_SIGNATURE[0] {
+    let mut first = [0u8; V1_PREFIX.len()];
+    // No HTTP method begins with the first byte of version 2's signature. A load balancer sends a header in one piece.
+    if stream.peek(&mut first).await? == 0 || first[0] != PROXY_V2_SIGNATURE[0] && first != V1_PREFIX {
         return Ok(false);
     }
     read_header(stream).await.map(|_| true).map_err(io::Error::other)

@@ -40,7 +40,8 @@ pub(crate) fn renew_backends(
         }
         let Some(destination) = OutboundDestination::of_ingress_backend(&weighted.backend) else { continue };
         let watch = context.current.endpoint_watches.acquire(&destination);
-        awaited.extend(watch.filter(|watch| !watch.is_synced() && has_affinity(snapshot, &destination)));
+        let needs_pods = || rule.session_persistence.is_some() || has_affinity(snapshot, &destination);
+        awaited.extend(watch.filter(|watch| !watch.is_synced() && needs_pods()));
     }
     if awaited.is_empty() {
         return None;

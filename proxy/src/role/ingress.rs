@@ -23,26 +23,34 @@ use crate::tls::{self, read_hello};
 use imbl::OrdMap;
 use sealane_core::diagnostics::data_path::PeerRefusalReason;
 use sealane_ingress::config::{ClientValidation, ListenerProtocol};
+use sealane_runtime::mutex::lock;
+use sealane_runtime::rate_limit::TokenBucket;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 /// `TCP_NOTSENT_LOWAT`. Without it, the kernel queues megabytes for each client that does not read, and charges them to the pod.
 const NOTSENT_LOWAT_BYTES: u32 = 64 * 1024;
+/// The rate of warnings about client certificates. Anyone can cause them.
+const WARNINGS_PER_SECOND: f64 = 0.1;
+const MAX_WARNING_BURST: f64 = 5.0;
 
 /// Serves all ports of a Gateway, which share their limits.
 pub(crate) struct IngressServer {
     context: Arc<ProxyContext>,
     limiter: Arc<ConnectionLimiter>,
+    certificate_warnings: Mutex<TokenBucket>,
 }
 
 /// What the listener does with a connection.
 enum Handler {
-    /// The name is empty without TLS, where each request selects its listener.
+    /// The names are empty without TLS, where each request selects its listener.
     Http {
+        server_name: String,
         listener: String,
         validation: Option<Arc<ClientValidation>>,
     },
@@ -102,7 +110,9 @@ impl PortServer for IngressServer {
 
 impl IngressServer {
     pub(crate) fn new(context: Arc<ProxyContext>) -> Arc<Self> {
-        Arc::new(IngressServer { context, limiter: ConnectionLimiter::new(ListenerLimits::default()) })
+        let warnings = TokenBucket::new(WARNINGS_PER_SECOND, MAX_WARNING_BURST, Instant::now().into_std());
+        let limiter = ConnectionLimiter::new(ListenerLimits::default());
+        Arc::new(IngressServer { context, limiter, certificate_warnings: Mutex::new(warnings) })
     }
 
     fn gateway(&self) -> Result<Arc<IngressSnapshot>, RejectReason> {
@@ -117,7 +127,7 @@ impl IngressServer {
         port: u16,
         protocol: PortProtocol,
     ) -> Result<(), RejectReason> {
-        if self.gateway().is_ok_and(|gateway| gateway.settings.proxy_protocol && gateway.trusts(peer.ip())) {
+        if self.gateway().is_ok_and(|gateway| gateway.trust.proxy_protocol.contains(peer.ip())) {
             let header = Box::pin(proxy_protocol::read_client_address(&self.limiter, &mut stream, *peer));
             let Some(client) = header.await? else { return Ok(()) };
             *peer = SocketAddr::new(client.ip().to_canonical(), client.port());
@@ -140,9 +150,9 @@ impl IngressServer {
             (AcceptedStream::Socket(stream, _), Handler::Http { .. }) => {
                 Box::pin(http::serve(context, stream, client(None)))
             }
-            (AcceptedStream::Tls(stream), Handler::Http { listener, validation }) => {
+            (AcceptedStream::Tls(stream), Handler::Http { server_name, listener, validation }) => {
                 let is_http2 = stream.get_ref().1.alpn_protocol() == Some(tls::ALPN_H2);
-                let handshake = ClientTls { listener, validation, is_http2 };
+                let handshake = ClientTls { server_name, listener, validation, is_http2 };
                 Box::pin(http::serve(context, &mut **stream, client(Some(handshake))))
             }
             (AcceptedStream::Socket(stream, first_bytes), Handler::Relay(relay)) => {
@@ -158,8 +168,8 @@ impl IngressServer {
 
     fn admit(&self, source: IpAddr, protocol: PortProtocol) -> Result<ConnectionPermit, RejectReason> {
         let gateway = self.gateway()?;
-        // A trusted proxy carries the connections of many clients.
-        let (settings, is_one_client) = (&gateway.settings, !gateway.trusts(source));
+        // Such a peer carries the connections of many clients.
+        let (settings, is_one_client) = (&gateway.settings, !gateway.trust.unlimited.contains(source));
         let quota = ConnectionQuota {
             total: settings.max_connections as usize,
             per_source: if is_one_client { settings.max_connections_per_source as usize } else { usize::MAX },
@@ -181,7 +191,9 @@ impl IngressServer {
         let handler = match protocol {
             PortProtocol::Tls => return self.open_tls(stream, peer, port).await,
             PortProtocol::Tcp => self.choose(peer, port, protocol, "")?.handler,
-            PortProtocol::Http => Handler::Http { listener: String::new(), validation: None },
+            PortProtocol::Http => {
+                Handler::Http { server_name: String::new(), listener: String::new(), validation: None }
+            }
         };
         Ok(Accepted { stream: AcceptedStream::Socket(stream, Vec::new()), handler })
     }
@@ -203,14 +215,9 @@ impl IngressServer {
             TlsMode::Passthrough => AcceptedStream::Socket(stream, hello.bytes.rest().to_vec()),
             TlsMode::Terminate(listener) => {
                 let config = listener.config(hello.parsed.prefers_p384);
-                let stream = tls::server::finish_by(stream, hello.bytes, config, deadline).await.map_err(|error| {
-                    tracing::debug!(%peer, server_name, error = tls::error_text(&error), "a client's TLS handshake failed");
-                    if tls::is_cert_rejection(&error) {
-                        let refusals = &self.context.metrics.data_path.refusals;
-                        refusals.record(PeerRefusalReason::CertificateRejected, peer.ip().to_canonical());
-                    }
-                    RejectReason::HandshakeFailed
-                })?;
+                let finished = tls::server::finish_by(stream, hello.bytes, config, deadline).await;
+                let stream =
+                    finished.map_err(|error| self.report_failed_handshake(&error, peer, &server_name))?;
                 self.context.metrics.ingress.record_handshake(stream.get_ref().1.handshake_kind());
                 AcceptedStream::Tls(Box::new(stream))
             }
@@ -223,6 +230,25 @@ impl IngressServer {
         Ok(Accepted { stream, handler: choice.handler })
     }
 
+    fn report_failed_handshake(
+        &self,
+        error: &io::Error,
+        peer: SocketAddr,
+        server_name: &str,
+    ) -> RejectReason {
+        let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+        let is_due = || lock(&self.certificate_warnings).try_acquire(Instant::now().into_std());
+        if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) && is_due() {
+            tracing::warn!(%peer, server_name, error = tls::error_text(error), "refused a client's certificate");
+        }
+        tracing::debug!(%peer, server_name, error = tls::error_text(error), "a client's TLS handshake failed");
+        if tls::is_cert_rejection(error) {
+            let refusals = &self.context.metrics.data_path.refusals;
+            refusals.record(PeerRefusalReason::CertificateRejected, peer.ip().to_canonical());
+        }
+        RejectReason::HandshakeFailed
+    }
+
     fn choose(
         &self,
         peer: SocketAddr,
@@ -233,15 +259,18 @@ impl IngressServer {
         let gateway = self.gateway()?;
         // The port may have got another protocol since the accept.
         let routes = gateway
-            .router
-            .listener(port, server_name)
+            .handshake_listener(port, server_name, peer.ip())
             .filter(|routes| PortProtocol::of(routes.listener.protocol) == protocol);
         let routes = routes.ok_or(RejectReason::NoListener)?;
         let listener = &routes.listener;
         let handler = match listener.protocol {
             ListenerProtocol::Http | ListenerProtocol::Https => {
                 let validation = gateway.client_validations.get(&listener.name).cloned();
-                Handler::Http { listener: listener.name.clone(), validation }
+                Handler::Http {
+                    server_name: server_name.to_owned(),
+                    listener: listener.name.clone(),
+                    validation,
+                }
             }
             ListenerProtocol::TlsPassthrough | ListenerProtocol::TlsTerminate | ListenerProtocol::Tcp => {
                 Handler::Relay(Box::new(TcpRelay::admit(&self.context, routes, peer, server_name)?))

@@ -1,16 +1,12 @@
 //! The TLS client for a backend with a BackendTLSPolicy. It verifies names by the Web PKI's rules, not by the mesh's.
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, Error};
 use sealane_ingress::config::{BackendRoots, BackendTls};
 use sealane_runtime::native_roots::load_system_roots;
 use sealane_trust::pem;
-use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, web_client_provider};
+use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, WebRoots, WebServerVerifier, web_client_provider};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
 use tokio::sync::OnceCell;
@@ -49,15 +45,9 @@ pub(crate) struct BackendTlsClient {
     configs: [OnceCell<Result<Arc<ClientConfig>, BackendTlsError>>; 3],
 }
 
-fn root_store(roots: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> {
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(roots);
-    Arc::new(store)
-}
-
-async fn system_roots() -> Arc<RootCertStore> {
-    static ROOTS: OnceCell<Arc<RootCertStore>> = OnceCell::const_new();
-    Arc::clone(ROOTS.get_or_init(|| async { root_store(load_system_roots().await) }).await)
+async fn system_roots() -> Option<Arc<WebRoots>> {
+    static ROOTS: OnceCell<Option<Arc<WebRoots>>> = OnceCell::const_new();
+    ROOTS.get_or_init(|| async { WebRoots::new(&load_system_roots().await).map(Arc::new) }).await.clone()
 }
 
 impl BackendTlsClient {
@@ -93,16 +83,12 @@ impl BackendTlsClient {
             BackendRoots::Invalid => return Err(BackendTlsError::InvalidPolicy),
             BackendRoots::System => system_roots().await,
             BackendRoots::Given(text) => {
-                root_store(pem::certificates(text.as_bytes()).or(Err(BackendTlsError::NoRoots))?)
+                pem::certificates(text.as_bytes()).ok().and_then(|roots| WebRoots::new(&roots)).map(Arc::new)
             }
         };
-        if roots.is_empty() {
-            return Err(BackendTlsError::NoRoots);
-        }
-        let provider = Arc::new(web_client_provider());
-        let algorithms = provider.signature_verification_algorithms;
+        let (roots, provider) = (roots.ok_or(BackendTlsError::NoRoots)?, Arc::new(web_client_provider()));
         let verifier =
-            Arc::new(BackendVerifier { roots, dns_names: dns_names.clone(), uris: uris.clone(), algorithms });
+            Arc::new(WebServerVerifier { roots, dns_names: dns_names.clone(), uris: uris.clone() });
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match (&self.certificate, client_certificate) {
@@ -118,75 +104,5 @@ impl BackendTlsClient {
             BackendProtocol::Opaque => Vec::new(),
         };
         Ok(Arc::new(config))
-    }
-}
-
-/// Requires a chain to the roots, and one of the alternative names. Without any, it requires the server name.
-#[derive(Debug)]
-struct BackendVerifier {
-    roots: Arc<RootCertStore>,
-    dns_names: Vec<String>,
-    uris: Vec<String>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl BackendVerifier {
-    fn has_alternative_name(&self, leaf: &CertificateDer<'_>) -> bool {
-        let Ok(leaf) = webpki::EndEntityCert::try_from(leaf) else { return false };
-        let has_dns_name = |wanted: &String| match ServerName::try_from(wanted.as_str()) {
-            Ok(name) => leaf.verify_is_valid_for_subject_name(&name).is_ok(),
-            // A wildcard must be in the certificate as it is written.
-            Err(_) => leaf.valid_dns_names().any(|name| name.eq_ignore_ascii_case(wanted)),
-        };
-        self.dns_names.iter().any(has_dns_name)
-            || leaf.valid_uri_names().any(|uri| self.uris.iter().any(|wanted| wanted == uri))
-    }
-}
-
-impl ServerCertVerifier for BackendVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        )?;
-        if self.dns_names.is_empty() && self.uris.is_empty() {
-            verify_server_name(&parsed, server_name)?;
-        } else if !self.has_alternative_name(leaf) {
-            return Err(CertificateError::NotValidForName.into());
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

@@ -5,8 +5,8 @@
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
+use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::Ticketer;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -21,6 +21,7 @@ use rustls::{
 };
 use sealane_ingress::config::{ClientValidation, Listener, ListenerProtocol};
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, web_server_provider};
+use sealane_trust::web_certificate::{WebCertificateError, presentable_key};
 use std::sync::{Arc, LazyLock};
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(web_server_provider()));
@@ -39,6 +40,8 @@ pub(crate) enum PublicTlsError {
     #[error("cannot check client certificates: {0}")]
     ClientRoots(#[from] VerifierBuilderError),
     #[error(transparent)]
+    Certificate(#[from] WebCertificateError),
+    #[error(transparent)]
     Tls(#[from] rustls::Error),
 }
 
@@ -49,7 +52,7 @@ pub(crate) enum PublicTlsError {
 pub(crate) fn certified_key(chain: &[Vec<u8>], key: &[u8]) -> Result<Arc<CertifiedKey>, PublicTlsError> {
     let key = PrivateKeyDer::try_from(key).map_err(|_| PublicTlsError::KeyFormat)?.clone_key();
     let chain = chain.iter().cloned().map(CertificateDer::from).collect();
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &PROVIDER)?))
+    Ok(Arc::new(presentable_key(chain, key)?))
 }
 
 /// The TLS configuration of a listener.
@@ -131,7 +134,8 @@ fn client_verifier(
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&PROVIDER)).build()
 }
 
-/// `AllowInsecureFallback`: asks for a client certificate, and admits a client with any or none.
+/// `AllowInsecureFallback`: asks for a client certificate, and admits a client with any or none. Nothing reads the certificate, so
+/// not even the proof of its key is checked: webpki could not parse one of version 1 for that.
 #[derive(Debug)]
 struct InsecureFallback {
     root_names: Vec<DistinguishedName>,
@@ -157,20 +161,20 @@ impl ClientCertVerifier for InsecureFallback {
 
     fn verify_tls12_signature(
         &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn verify_tls13_signature(
         &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

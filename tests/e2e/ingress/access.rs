@@ -67,7 +67,7 @@ fn apply_policy(cluster: &LabCluster, kind: &str, mut spec: Value) -> Result<()>
 }
 
 /// Reads a head, in lower case.
-async fn read_head(stream: &mut TcpStream) -> Result<String> {
+pub(super) async fn read_head(stream: &mut TcpStream) -> Result<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(timeout(WAIT_TIMEOUT * 4, stream.read_u8()).await??);

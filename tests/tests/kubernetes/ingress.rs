@@ -15,7 +15,12 @@ const GATEWAY: &str = "gateway/public";
 const DEPLOYMENT: &str = "deployment/sealane-ingress-public";
 const SERVICE: &str = "service/sealane-ingress-public";
 const ACCOUNT: &str = "serviceaccount/sealane-ingress-public";
-const AGENT_ARGS: [&str; 2] = ["--ingress-namespaces=shop", "--ingress-image=sealane:1"];
+const AGENT_ARGS: [&str; 3] = [
+    "--ingress-namespaces=shop",
+    "--ingress-image=sealane:1",
+    "--ingress-load-balancer-annotation=scheme=a=b",
+];
+const BUDGET: &str = "poddisruptionbudget/sealane-ingress-public";
 const PROGRAMMED: &str = "{.status.conditions[?(@.type=='Programmed')].reason}";
 const MANIFESTS: &str = "
 apiVersion: gateway.networking.k8s.io/v1
@@ -54,6 +59,7 @@ fn gateway_gets_its_objects_and_its_status() {
         is_programmed_once_it_has_a_name_an_address_and_a_pod(&east.plane).await?;
         pod_is_restricted_and_gets_the_roots(lab, &east.plane).await?;
         drift_is_repaired_and_listeners_restart_no_pod(&east.plane).await?;
+        defaults_yield_to_the_owner(&east.plane).await?;
         route_has_an_entry_for_each_parent(&east.plane).await?;
         invalid_secret_pauses_the_deployment(&east.plane).await?;
 
@@ -119,7 +125,7 @@ async fn expect(plane: &ControlPlane, what: &str, path: &str, expected: &str) ->
 }
 
 async fn expect_no_objects(plane: &ControlPlane) -> Result<()> {
-    for what in [SERVICE, DEPLOYMENT, ACCOUNT] {
+    for what in [SERVICE, DEPLOYMENT, ACCOUNT, BUDGET] {
         expect(plane, what, "{.kind}", "").await?;
     }
     Ok(())
@@ -163,6 +169,26 @@ async fn pod_is_restricted_and_gets_the_roots(lab: &LocalLab, plane: &ControlPla
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "namespace": "shop"}, "spec": spec});
     plane.apply(&pod.to_string()).await?;
     expect(plane, "configmap/sealane-roots", "{.kind}", "ConfigMap").await
+}
+
+async fn defaults_yield_to_the_owner(plane: &ControlPlane) -> Result<()> {
+    expect(plane, SERVICE, "{.metadata.annotations.scheme}", "a=b").await?;
+    expect(plane, BUDGET, "{.spec.maxUnavailable}", "1").await?;
+    plane
+        .kubectl(&[
+            "create",
+            "pdb",
+            "own",
+            "--namespace=shop",
+            "--selector=sealane.dev/ingress",
+            "--min-available=1",
+        ])
+        .await?;
+    patch(plane, DEPLOYMENT, json!({"spec": {"template": {"spec": {"nodeSelector": {"pool": "edge"}}}}}))
+        .await?;
+    expect(plane, BUDGET, "{.kind}", "").await?;
+    expect(plane, DEPLOYMENT, "{.spec.template.spec.nodeSelector.pool}", "edge").await?;
+    plane.kubectl(&["delete", "pdb/own", "--namespace=shop"]).await.map(drop)
 }
 
 async fn drift_is_repaired_and_listeners_restart_no_pod(plane: &ControlPlane) -> Result<()> {

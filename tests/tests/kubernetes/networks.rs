@@ -146,7 +146,7 @@ impl NetworkClusters {
     async fn start(env_dir: EnvironmentDir) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let plans = plan(2, Topology::Networks, &[]).map_err(anyhow::Error::msg)?;
-        let ingress = json!({"ingress": {"namespaces": ["shop"]}});
+        let ingress = json!({"ingress": {"namespaces": ["shop"], "lingerSeconds": 5}});
         let product =
             any_pod::product(folder.path()).await?.with_values(folder.path(), "sealane-cluster", &ingress)?;
         let environment = Environment::prepared(env_dir, &plans, &product).await?;

@@ -35,7 +35,7 @@ async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topolog
         let values = tempfile::NamedTempFile::new()?;
         let settings = json!({"agent": {"lingerSeconds": 0, "allowExternalHosts": ["*.outside.test"]},
             "injection": fail_closed_injection(),
-            "nodeProxy": {"enabled": true}, "ingress": {"namespaces": ["shop"]}});
+            "nodeProxy": {"enabled": true}, "ingress": {"namespaces": ["shop"], "lingerSeconds": 5}});
         std::fs::write(&values, settings.to_string())?;
         let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];
         let product = Product { values, ..Product::of_this_build().await? };

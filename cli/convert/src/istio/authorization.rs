@@ -7,11 +7,11 @@ use super::ambient::AmbientPods;
 use super::call_set::{CallSet, CallSetError, on_ports};
 use super::conditions::{Action, RuleReader};
 use super::custom::{pods_without_allow_policy, with_authorizers};
-use super::deny::{deny_policy_rules, negated_field_rules};
+use super::deny::{deny_policy_rules, negated_field_rules, request_deny_rules};
 use super::mesh_config::ExtensionProviders;
 use super::ports::PodPorts;
 use super::request_authentication::RequestAuthentication;
-use super::targets::{TargetService, scopes, targets};
+use super::targets::{GatewayPods, TargetService, scopes, targets};
 use crate::access::{AccessPolicy, MAX_RULES};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
@@ -19,7 +19,9 @@ use crate::labels::Labels;
 use crate::output::Output;
 use crate::scope::PodScope;
 use crate::scope_index::ScopeIndex;
-use sealane_route::access::{AccessRule, Authorizer, PathPattern};
+use sealane_route::access::{
+    AccessRule, Authorizer, AuthorizerKind, HeaderMatch, PathPattern, TokenLocation,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -79,8 +81,46 @@ impl<'a> AuthorizationPolicy<'a> {
             .map(|service| &service.name)
     }
 
+    /// Istio asks an authorizer before it reads tokens. So a token comes from the authorizer if that may set its header.
+    fn read_tokens_from(&mut self, authorizers: &ScopeIndex<Arc<Authorizer>>) {
+        let set = Vec::from_iter(authorizers.overlapping(&self.scope).flat_map(|it| &it.response_headers));
+        let is_set = |header: &str| set.iter().any(|name| *name == header || *name == Authorizer::ANY_HEADER);
+        for token in self.calls.iter_mut().flat_map(CallSet::tokens_mut) {
+            let source = &mut Arc::make_mut(token).source;
+            source.is_from_authorizer = source.locations.is_empty() && is_set("authorization")
+                || source.locations.iter().any(|place| match place {
+                    TokenLocation::Header { name, .. } => is_set(name),
+                    TokenLocation::Cookie(_) => is_set("cookie"),
+                    TokenLocation::QueryParameter(_) => false,
+                });
+        }
+    }
+
+    /// Istio matches the headers that authorizers and tokens have set, but a rule here sees only the client's.
+    fn check_header_conditions(&self, authorizers: &ScopeIndex<Arc<Authorizer>>, of_claims: &[String]) {
+        let set = Vec::from_iter(
+            authorizers.overlapping(&self.scope).flat_map(|it| &it.response_headers).chain(of_claims),
+        );
+        let rules = self.calls.iter().flat_map(|calls| calls.exceptions.iter().chain([&calls.rule]));
+        for HeaderMatch { name, .. } in rules.flat_map(|rule| &rule.headers) {
+            if set.contains(&name) {
+                self.spec.fail(format!(
+                    "a rule cannot match {name}, which an authorizer or a token sets: match a claim instead"
+                ));
+            } else if set.iter().any(|name| *name == Authorizer::ANY_HEADER) {
+                self.spec.widens(format!(
+                    "matches the client's own {name}, even if the authorizer replaces that header"
+                ));
+            }
+        }
+    }
+
     fn warn_if_authorizer_is_selected(&self, inventory: &Inventory<'_>) {
-        let Some(Authorizer { service, .. }) = self.authorizer.as_deref() else { return };
+        let Some(Authorizer { service, .. }) =
+            self.authorizer.as_deref().filter(|it| it.kind != AuthorizerKind::Pod)
+        else {
+            return;
+        };
         let service = ServiceRef::new(service.namespace.as_str(), service.name.as_str());
         let labels = inventory.service(&service).map(|it| it.selector.clone()).unwrap_or_default();
         if self.scope.covers(&PodScope::new(&service.namespace, labels)) {
@@ -91,26 +131,51 @@ impl<'a> AuthorizationPolicy<'a> {
     }
 }
 
-pub(super) fn convert(output: &mut Output<'_>, providers: &ExtensionProviders) {
+pub(super) fn convert(output: &mut Output<'_>, providers: &ExtensionProviders, gateways: &GatewayPods<'_>) {
     let inventory = output.inventory;
     let authentications = inventory.all(SECURITY, "RequestAuthentication");
-    let authentications: ScopeIndex<_> =
-        authentications.into_iter().flat_map(|it| RequestAuthentication::read(inventory, it)).collect();
-    let ambient = AmbientPods::read(inventory);
-    let (mut allows, mut customs) = (Vec::new(), Vec::new());
-    for object in inventory.all(SECURITY, "AuthorizationPolicy") {
-        for policy in read(inventory, object, &authentications, providers, &ambient) {
-            match policy.action {
-                Action::Allow => allows.push(policy),
-                Action::Custom => customs.push(policy),
-                Action::Deny => add_deny(output, &policy),
-            }
-        }
-    }
+    let read_one = |object| RequestAuthentication::read(inventory, gateways, object);
+    let authentications = Vec::from_iter(authentications.into_iter().flat_map(read_one));
+    let mut of_headers =
+        Vec::from_iter(authentications.iter().filter_map(|(scope, it)| header_policy(inventory, scope, it)));
+    let (authentications, ambient) = (authentications.into_iter().collect(), AmbientPods::read(inventory));
+    let objects = inventory.all(SECURITY, "AuthorizationPolicy").into_iter();
+    let policies =
+        objects.flat_map(|object| read(inventory, object, &authentications, providers, &ambient, gateways));
+    let (customs, mut others): (Vec<_>, Vec<_>) =
+        policies.partition(|policy| policy.action == Action::Custom);
+    let authorizers =
+        customs.iter().filter_map(|it| Some((it.scope.clone(), it.authorizer.clone()?))).collect();
+    others.iter_mut().chain(&mut of_headers).for_each(|policy| policy.read_tokens_from(&authorizers));
+    let tokens = of_headers.iter_mut().flat_map(|policy| &mut policy.calls).flat_map(CallSet::tokens_mut);
+    let of_claims = Vec::from_iter(tokens.flat_map(|token| Vec::from_iter(token.header_names().cloned())));
+    others.iter().for_each(|policy| policy.check_header_conditions(&authorizers, &of_claims));
+    let (allows, denies): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|policy| policy.action == Action::Allow);
+    denies.iter().for_each(|policy| add_deny(output, policy, deny_policy_rules(policy)));
+    of_headers.iter().for_each(|policy| add_deny(output, policy, request_deny_rules(policy)));
     let [allows, customs]: [ScopeIndex<_>; 2] =
         [allows, customs].map(|all| all.into_iter().map(|it| (it.scope.clone(), it)).collect());
     customs.iter().for_each(|policy| add_custom(output, policy, &allows, &customs));
     allows.iter().for_each(|policy| add_allow(output, policy, &allows, &customs));
+}
+
+/// The policy that verifies every token of a RequestAuthentication, if that sets headers.
+fn header_policy<'a>(
+    inventory: &Inventory<'_>,
+    scope: &PodScope,
+    source: &RequestAuthentication<'a>,
+) -> Option<AuthorizationPolicy<'a>> {
+    Some(AuthorizationPolicy {
+        calls: source.invalid_token_calls()?,
+        spec: source.object.access_spec(),
+        action: Action::Deny,
+        is_dry_run: false,
+        scope: scope.clone(),
+        service: None,
+        ports: PodPorts::new(inventory, scope),
+        authorizer: None,
+    })
 }
 
 fn is_dry_run(object: &InputObject) -> bool {
@@ -153,11 +218,12 @@ fn read<'a>(
     authentications: &ScopeIndex<RequestAuthentication<'_>>,
     providers: &ExtensionProviders,
     ambient: &AmbientPods,
+    gateways: &GatewayPods<'_>,
 ) -> Vec<AuthorizationPolicy<'a>> {
     let spec = object.access_spec();
     let is_dry_run = is_dry_run(object);
     let Some(action) = read_action(&spec, is_dry_run) else { return Vec::new() };
-    let (mut scopes, rules) = (scopes(inventory, &spec), spec.get("rules"));
+    let (mut scopes, rules) = (scopes(inventory, gateways, &spec), spec.get("rules"));
     rules.reject_null_items();
     if !spec.get("selector").is_set() && !spec.get("targetRef").is_set() {
         spec.alternatives("targetRefs");
@@ -194,7 +260,11 @@ fn read<'a>(
             spec.fail(CallSetError::TooManyRules.to_string());
         }
         scope.reject_mesh_labels(&spec);
-        if service.is_none() && calls.iter().any(CallSet::is_http) && ambient.has_pod_of(inventory, &scope) {
+        if service.is_none()
+            && scope.gateway.is_none()
+            && calls.iter().any(CallSet::is_http)
+            && ambient.has_pod_of(inventory, &scope)
+        {
             spec.fail("has conditions on requests, for which ztunnel refuses whole connections: remove them, or use targetRefs");
         }
         let ports = PodPorts::new(inventory, &scope);
@@ -229,8 +299,8 @@ fn read<'a>(
     policies
 }
 
-fn add_deny<'a>(output: &mut Output<'a>, policy: &AuthorizationPolicy<'a>) {
-    let converted = policy.access_policy(policy.scope.clone(), deny_policy_rules(policy));
+fn add_deny<'a>(output: &mut Output<'a>, policy: &AuthorizationPolicy<'a>, rules: Vec<AccessRule>) {
+    let converted = policy.access_policy(policy.scope.clone(), rules);
     match converted.validated_manifests(output.inventory) {
         None if policy.is_dry_run => {
             policy.spec.object.root().fail("is not converted: its calls are not audited")

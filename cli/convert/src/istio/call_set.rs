@@ -5,6 +5,7 @@
 
 use crate::access::{MAX_RULES, identity};
 use sealane_route::access::{AccessRule, PathPattern, RuleAction, TokenRule};
+use std::cmp::max_by_key;
 use std::fmt;
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ pub(super) const MAX_EXCEPTIONS: usize = 16;
 pub(super) enum CallSetError {
     Identities(String, String),
     Claim(String),
+    Paths(String, String),
     TooManyRules,
     TooManyExceptions,
 }
@@ -27,6 +29,10 @@ impl fmt::Display for CallSetError {
                 write!(f, "a rule cannot require both {one} and {other} of a caller")
             }
             Self::Claim(name) => write!(f, "a rule can have only one condition on the claim {name}"),
+            Self::Paths(one, other) => write!(
+                f,
+                "a rule cannot require both {one} and {other} of a path: list the paths that match both"
+            ),
             Self::TooManyRules => write!(f, "gives more than {MAX_RULES} rules"),
             Self::TooManyExceptions => {
                 write!(f, "gives a deny rule with more than {MAX_EXCEPTIONS} exceptions")
@@ -72,6 +78,16 @@ impl CallSet {
             }
         }
         Some(set)
+    }
+
+    /// The set's calls from clients without an identity, as at a Gateway.
+    pub(super) fn of_outside_clients(mut self) -> Option<Self> {
+        self.exceptions.retain(|exception| !exception.names_callers());
+        (!self.rule.names_callers()).then_some(self)
+    }
+
+    pub(super) fn tokens_mut(&mut self) -> impl Iterator<Item = &mut Arc<TokenRule>> {
+        self.exceptions.iter_mut().chain([&mut self.rule]).filter_map(|rule| rule.token.as_mut())
     }
 
     pub(super) fn into_deny_rule(self) -> AccessRule {
@@ -139,7 +155,30 @@ pub(super) fn intersect(one: &AccessRule, other: &AccessRule) -> Intersection<Ac
         },
         (token, None) | (None, token) => token.clone(),
     };
-    Ok(Some(AccessRule { identities, namespaces, ports, methods, paths, token, ..AccessRule::default() }))
+    let (Some(hosts), Some(addresses)) = (
+        intersect_lists(&one.hosts, &other.hosts, |a, b| {
+            Ok(a.intersects(b).then(|| if a.matches(b.as_str()) { b } else { a }.clone()))
+        })?,
+        intersect_lists(&one.addresses, &other.addresses, |a, b| {
+            Ok(a.overlaps(b).then(|| *max_by_key(a, b, |range| range.bits())))
+        })?,
+    ) else {
+        return Ok(None);
+    };
+    let added = other.headers.iter().filter(|condition| !one.headers.contains(condition));
+    let headers = one.headers.iter().chain(added).cloned().collect();
+    Ok(Some(AccessRule {
+        identities,
+        namespaces,
+        hosts,
+        addresses,
+        ports,
+        methods,
+        paths,
+        headers,
+        token,
+        ..AccessRule::default()
+    }))
 }
 
 /// An empty list matches every value.
@@ -174,10 +213,12 @@ pub(super) fn matches_wildcard(pattern: &str, text: &str) -> bool {
 }
 
 fn intersect_paths(one: &PathPattern, other: &PathPattern) -> Intersection<PathPattern> {
-    let if_covered = |narrow: &PathPattern, wide: &PathPattern| {
-        matches_wildcard(&wide.to_string(), &narrow.to_string()).then(|| narrow.clone())
-    };
-    Ok(if_covered(one, other).or_else(|| if_covered(other, one)))
+    match (other.covers(one), one.covers(other)) {
+        (true, _) => Ok(Some(one.clone())),
+        (_, true) => Ok(Some(other.clone())),
+        _ if one.may_overlap(other) => Err(CallSetError::Paths(one.to_string(), other.to_string())),
+        _ => Ok(None),
+    }
 }
 
 /// The patterns for the namespace and the ServiceAccount of an identity pattern.
@@ -210,7 +251,8 @@ fn intersect_identities(one: &str, other: &str) -> Intersection<String> {
 
 pub(super) fn intersect_tokens(one: &TokenRule, other: &TokenRule) -> Intersection<TokenRule> {
     let audiences = intersect_lists(&one.audiences, &other.audiences, if_equal)?;
-    let Some(audiences) = audiences.filter(|_| one.issuer == other.issuer && one.key_set == other.key_set)
+    let Some(audiences) = audiences
+        .filter(|_| one.issuer == other.issuer && one.key_set == other.key_set && one.source == other.source)
     else {
         return Ok(None);
     };

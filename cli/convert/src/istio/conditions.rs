@@ -5,12 +5,14 @@
 use super::call_set::{CallSet, for_ports, intersect_unions};
 use super::request_authentication::{RequestAuthentication, claim_tokens, principal_tokens, trusted_issuers};
 use super::targets::TargetService;
-use crate::access::{identity, path_patterns};
+use crate::access::identity;
 use crate::field::Field;
-use crate::matches::TextMatch;
 use crate::scope::PodScope;
 use crate::scope_index::ScopeIndex;
-use sealane_route::access::{AccessRule, PathPattern, is_method};
+use sealane_core::net::cidr::Cidr;
+use sealane_route::access::{AccessRule, HeaderMatch, PathPattern, is_authorizer_header, is_method};
+use sealane_route::hostname::HostPattern;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,9 @@ enum Attribute {
     Path,
     RequestPrincipal,
     Claim(String),
+    Header(String),
+    Host,
+    Address,
 }
 
 /// An attribute, its field, and its negated field.
@@ -39,11 +44,14 @@ const SOURCE_FIELDS: &[AttributeFields] = &[
     (Attribute::ServiceAccount, "serviceAccounts", "notServiceAccounts"),
     (Attribute::Namespace, "namespaces", "notNamespaces"),
     (Attribute::RequestPrincipal, "requestPrincipals", "notRequestPrincipals"),
+    (Attribute::Address, "ipBlocks", "notIpBlocks"),
+    (Attribute::Address, "remoteIpBlocks", "notRemoteIpBlocks"),
 ];
 const OPERATION_FIELDS: &[AttributeFields] = &[
     (Attribute::Port, "ports", "notPorts"),
     (Attribute::Method, "methods", "notMethods"),
     (Attribute::Path, "paths", "notPaths"),
+    (Attribute::Host, "hosts", "notHosts"),
 ];
 
 impl Attribute {
@@ -56,6 +64,13 @@ impl Attribute {
             "request.auth.principal" => Self::RequestPrincipal,
             "request.auth.audiences" => Self::Claim("aud".to_owned()),
             "request.auth.presenter" => Self::Claim("azp".to_owned()),
+            "source.ip" | "remote.ip" => Self::Address,
+            _ if let Some(name) = key.strip_prefix("request.headers[") => {
+                match name.strip_suffix(']')?.to_ascii_lowercase() {
+                    name if name == "host" || name == ":authority" => Self::Host,
+                    name => Self::Header(Some(name).filter(|name| is_authorizer_header(name))?),
+                }
+            }
             _ => Self::Claim(key.strip_prefix("request.auth.claims[")?.strip_suffix(']')?.replace("][", ".")),
         })
     }
@@ -87,12 +102,15 @@ impl RuleReader<'_> {
         for condition in rule.get("when").items() {
             sets = intersect_or_fail(rule, &sets, &self.when(&condition));
         }
-        let parts = sets.iter().flat_map(|set| set.exceptions.iter().chain([&set.rule]));
-        for token in parts.flat_map(AccessRule::tokens).filter(|token| token.audiences.is_empty()) {
-            rule.fail(format!(
-                "a token needs an audience: add audiences for {} to its RequestAuthentication",
-                token.issuer
-            ));
+        if self.scope.gateway.is_some() {
+            let is_denied = |set: &CallSet| match self.action {
+                Action::Allow => set.exceptions.iter().any(AccessRule::names_callers),
+                _ => set.rule.names_callers(),
+            };
+            if sets.iter().any(is_denied) {
+                rule.widens("cannot exclude a client of a Gateway by its certificate: if a server has the mode MUTUAL, trust fewer CAs");
+            }
+            sets = sets.into_iter().filter_map(CallSet::of_outside_clients).collect();
         }
         // On a TCP port, Istio skips the whole ALLOW rule if any part of it needs HTTP.
         if self.action == Action::Allow && self.has_http_condition {
@@ -108,7 +126,7 @@ impl RuleReader<'_> {
         let Some(attribute) = key.text().and_then(Attribute::of_key) else {
             condition.accept();
             key.fail(
-                "has no counterpart: a condition can name only the caller's identity, the port and the token",
+                "has no counterpart: a condition can name only the caller's identity, the port, a header and the token",
             );
             return Vec::new();
         };
@@ -150,10 +168,22 @@ impl RuleReader<'_> {
             Attribute::Namespace => namespaces(list),
             Attribute::Port => for_ports(items.iter().filter_map(|port| self.pod_port(port)).collect()),
             Attribute::Method => methods(list),
-            Attribute::Path => AccessRule {
-                paths: items.iter().flat_map(|item| paths(item, admits)).collect(),
-                ..AccessRule::default()
-            },
+            Attribute::Path => {
+                AccessRule { paths: items.iter().filter_map(path).collect(), ..AccessRule::default() }
+            }
+            Attribute::Header(name) => header(name, list),
+            Attribute::Host | Attribute::Address if self.scope.gateway.is_none() => {
+                list.reject(
+                    "has a counterpart only at a Gateway: for Istio's ingress gateway, add its Gateway to the input and pass --gateways; \
+                     for other pods, remove it, or name the callers' identities",
+                );
+                return Vec::new();
+            }
+            Attribute::Host => hosts(list),
+            Attribute::Address => {
+                list.widens("sees a load balancer's address unless the Gateway's parameters trust it: set proxy.forwardedHeaderSources or proxy.proxyProtocolSources");
+                AccessRule { addresses: items.iter().filter_map(address).collect(), ..AccessRule::default() }
+            }
             Attribute::RequestPrincipal | Attribute::Claim(_) => return self.tokens(attribute, list, admits),
         };
         self.has_http_condition |= rule.is_http();
@@ -161,7 +191,14 @@ impl RuleReader<'_> {
     }
 
     fn pod_port(&self, field: &Field<'_>) -> Option<u16> {
-        let port = field.require(field.integer())?;
+        let port: u16 = field.require(field.integer())?;
+        if let Some(gateway) = &self.scope.gateway {
+            // Istio's gateway pods listen on 8080 and 8443 for their Service's ports 80 and 443.
+            let is_listener =
+                |port: &u16| gateway.http_ports.contains(port) || gateway.tcp_ports.contains(port);
+            let listener = [Some(port), port.checked_sub(8000)].into_iter().flatten().find(is_listener);
+            return listener.or(Some(port));
+        }
         self.service.map_or(Some(port), |service| service.target_port(field, port))
     }
 
@@ -263,22 +300,51 @@ fn methods(list: &Field<'_>) -> AccessRule {
     AccessRule { methods: methods.into_iter().map(str::to_owned).collect(), ..AccessRule::default() }
 }
 
-fn paths(field: &Field<'_>, admits: bool) -> Vec<PathPattern> {
-    let text = field.required_text().unwrap_or_default();
-    let condition = match text
-        .strip_suffix("{**}")
-        .or(text.strip_suffix('*'))
-        .filter(|prefix| !prefix.contains('*'))
-    {
-        Some("") => return vec![PathPattern::all()],
-        Some(prefix) if !admits && !prefix.ends_with('/') => {
-            field.fail(format!(
-                "also restricts paths such as {prefix}2, but a prefix must end with a slash here: list {prefix}, {prefix}/* and any others"
-            ));
-            return Vec::new();
-        }
-        Some(prefix) => TextMatch::Prefix(prefix.to_owned()),
-        None => TextMatch::Exact(text.to_owned()),
+fn path(field: &Field<'_>) -> Option<PathPattern> {
+    let text = field.required_text()?;
+    let prefix =
+        text.strip_suffix("{**}").filter(|prefix| !prefix.contains('*')).map(|prefix| format!("{prefix}*"));
+    let parsed = PathPattern::parse(prefix.as_deref().unwrap_or(text));
+    parsed.inspect_err(|error| field.fail(format!("a path in an AccessPolicy {error}"))).ok()
+}
+
+fn header(name: &str, list: &Field<'_>) -> AccessRule {
+    let values = list.texts();
+    if !values.iter().copied().all(has_valid_wildcard) {
+        list.fail("may have * only at the start or the end of a value");
+    }
+    let values = values.into_iter().map(str::to_owned).collect();
+    AccessRule {
+        headers: vec![HeaderMatch { name: name.to_owned(), values, not_values: Vec::new() }],
+        ..AccessRule::default()
+    }
+}
+
+/// A Gateway ignores the port of a host.
+fn hosts(list: &Field<'_>) -> AccessRule {
+    let names = Vec::from_iter(list.texts().into_iter().map(|host| host.split(':').next().unwrap_or(host)));
+    if list.texts().iter().any(|host| {
+        host.split_once(':').is_some_and(|(name, port)| port != "*" && !list.texts().contains(&name))
+    }) {
+        list.widens("matches each host on every port: name ports to limit it");
+    }
+    let parse = |name: &&str| {
+        let parsed = HostPattern::parse(&name.to_ascii_lowercase());
+        parsed.inspect_err(|_| list.fail(format!("{name} must be a whole host name, or begin with *."))).ok()
     };
-    path_patterns(field, &condition)
+    let hosts = if names.contains(&"*") { BTreeSet::new() } else { names.iter().filter_map(parse).collect() };
+    // Istio reads a host only in a request.
+    AccessRule { hosts: Vec::from_iter(hosts), paths: vec![PathPattern::all()], ..AccessRule::default() }
+}
+
+fn address(field: &Field<'_>) -> Option<Cidr> {
+    let text = field.required_text()?;
+    let whole = if text.contains('/') {
+        ""
+    } else if text.contains(':') {
+        "/128"
+    } else {
+        "/32"
+    };
+    format!("{text}{whole}").parse().inspect_err(|_| field.fail("must be an address or a CIDR range")).ok()
 }

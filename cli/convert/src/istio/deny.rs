@@ -15,7 +15,7 @@ fn split_by_protocol(set: &CallSet, http_ports: &[u16]) -> [Option<AccessRule>; 
     let requests = on_ports(&set.rule, http_ports).map(|rule| CallSet { rule, ..set.clone() });
     let exceptions = set.exceptions.iter().filter(|exception| !exception.is_http()).cloned();
     let connections = CallSet {
-        rule: AccessRule { methods: Vec::new(), paths: Vec::new(), ..set.rule.clone() },
+        rule: AccessRule { methods: Vec::new(), paths: Vec::new(), headers: Vec::new(), ..set.rule.clone() },
         exceptions: exceptions
             .chain((!http_ports.is_empty()).then(|| for_ports(http_ports.to_vec())))
             .collect(),
@@ -23,11 +23,16 @@ fn split_by_protocol(set: &CallSet, http_ports: &[u16]) -> [Option<AccessRule>; 
     [requests, Some(connections)].map(|part| Some(part?.simplified()?.into_deny_rule()))
 }
 
+fn has_only_http_listeners(policy: &AuthorizationPolicy<'_>) -> bool {
+    policy.scope.gateway.as_ref().is_some_and(|gateway| gateway.tcp_ports.is_empty())
+}
+
 pub(super) fn deny_policy_rules(policy: &AuthorizationPolicy<'_>) -> Vec<AccessRule> {
     let mut rules = Vec::new();
     for set in &policy.calls {
         let ports = if set.is_http() { policy.ports.http_ports(&set.rule, &policy.spec) } else { Vec::new() };
         let [requests, connections] = split_by_protocol(set, &ports);
+        let connections = connections.filter(|_| ports.is_empty() || !has_only_http_listeners(policy));
         if !ports.is_empty() && set.rule.ports.is_empty() && connections.is_some() {
             policy.spec.warn(format!(
                 "a rule without ports checks requests on the ports {ports:?}, and refuses its callers on all others. Istio refuses \
@@ -37,6 +42,15 @@ pub(super) fn deny_policy_rules(policy: &AuthorizationPolicy<'_>) -> Vec<AccessR
         rules.extend([requests, connections].into_iter().flatten());
     }
     rules
+}
+
+/// Like [`deny_policy_rules`], but leaves the ports open that are not HTTP.
+pub(super) fn request_deny_rules(policy: &AuthorizationPolicy<'_>) -> Vec<AccessRule> {
+    let requests = |set: &CallSet| {
+        let [requests, _] = split_by_protocol(set, &policy.ports.http_ports(&set.rule, &policy.spec));
+        requests
+    };
+    policy.calls.iter().filter_map(requests).collect()
 }
 
 /// An allow rule has no exceptions, so deny rules refuse what the negated fields exclude. A deny wins over all allow rules, so the
@@ -70,7 +84,9 @@ pub(super) fn negated_field_rules(
     let rules = excluded.iter().flat_map(|set| {
         let http_rules = set.exceptions.iter().chain([&set.rule]).filter(|rule| rule.is_http());
         let ports: BTreeSet<u16> = http_rules.flat_map(|rule| rule.ports.iter().copied()).collect();
-        split_by_protocol(set, &Vec::from_iter(ports))
+        let has_other_ports = ports.is_empty() || !has_only_http_listeners(policy);
+        let [requests, connections] = split_by_protocol(set, &Vec::from_iter(ports));
+        [requests, connections.filter(|_| has_other_ports)]
     });
     Ok(rules.flatten().collect())
 }

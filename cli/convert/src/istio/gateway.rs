@@ -4,13 +4,13 @@
 
 mod client_validation;
 
-use super::{NETWORKING, SECURITY};
+use super::NETWORKING;
+use super::targets::GatewayPods;
 use crate::field::{Field, InputObject};
-use crate::inventory::{Inventory, list};
-use crate::labels::labels;
+use crate::inventory::list;
 use crate::manifest::{GATEWAY_VERSION, check_manifest, manifest};
 use crate::output::Output;
-use crate::scope::PodScope;
+use crate::scope::{GatewayScope, PodScope};
 use sealane_route::hostname::HostPattern;
 use sealane_route::object::GATEWAY_GROUP;
 use serde_json::{Value, json};
@@ -110,15 +110,19 @@ pub(super) fn host_pattern(field: &Field<'_>, text: &str) -> Option<HostPattern>
     pattern
 }
 
-pub(super) fn convert<'a>(output: &mut Output<'a>) -> Gateways<'a> {
+pub(super) fn convert<'a>(output: &mut Output<'a>, pods: &mut GatewayPods<'a>) -> Gateways<'a> {
     let all = output.inventory.all(NETWORKING, "Gateway").into_iter();
     all.filter_map(|object| {
-        Some(((object.namespace.as_str(), object.name.as_str()), convert_one(output, object)?))
+        Some(((object.namespace.as_str(), object.name.as_str()), convert_one(output, object, pods)?))
     })
     .collect()
 }
 
-fn convert_one<'a>(output: &mut Output<'a>, object: &'a InputObject) -> Option<Vec<Listener<'a>>> {
+fn convert_one<'a>(
+    output: &mut Output<'a>,
+    object: &'a InputObject,
+    pods: &mut GatewayPods<'a>,
+) -> Option<Vec<Listener<'a>>> {
     let (spec, namespace, name) = (object.traffic_spec(), object.namespace.as_str(), object.name.as_str());
     let selector = spec.get("selector");
     if selector.labels().values().any(|value| value.contains("egress") || value.contains("eastwest")) {
@@ -140,9 +144,9 @@ fn convert_one<'a>(output: &mut Output<'a>, object: &'a InputObject) -> Option<V
     }
     selector.warn(
         "the Gateway gets its own pods, a public load balancer and the ServiceAccount sealane-ingress-NAME. Move its DNS names, \
-         and allow it in the backends' policies. Nothing that restricts Istio's gateway applies to it",
+         and allow it in the backends' policies. Of what restricts Istio's gateway, only the AuthorizationPolicies of the input apply to it",
     );
-    report_lost_policies(output.inventory, &selector);
+    pods.0.push((selector, gateway_scope(namespace, name, &listeners)));
     let converted = Vec::from_iter(listeners.iter().map(|listener| listener.to_json(namespace)));
     let mut gateway = manifest(
         GATEWAY_VERSION,
@@ -169,6 +173,16 @@ fn convert_one<'a>(output: &mut Output<'a>, object: &'a InputObject) -> Option<V
         );
     }
     (!object.has_errors()).then_some(listeners)
+}
+
+fn gateway_scope(namespace: &str, name: &str, listeners: &[Listener<'_>]) -> PodScope {
+    let ports = |is_http: bool| {
+        let of_protocol =
+            listeners.iter().filter(|listener| listener.kind.protocol().starts_with("HTTP") == is_http);
+        Vec::from_iter(BTreeSet::from_iter(of_protocol.map(|listener| listener.port)))
+    };
+    let gateway = GatewayScope { name: name.to_owned(), http_ports: ports(true), tcp_ports: ports(false) };
+    PodScope { gateway: Some(gateway), ..PodScope::new(namespace, Default::default()) }
 }
 
 fn leave_out<T>(field: &Field<'_>, reason: &str) -> Option<T> {
@@ -269,32 +283,6 @@ fn report_exposed_hosts(server: &Field<'_>, listeners: &[Listener<'_>]) {
                 "the listener {} may serve {text} without this server's restrictions",
                 other.name
             ));
-        }
-    }
-}
-
-/// Reports the policies of the pods of Istio's gateway. Without their workload in the input, that is every policy that may be theirs.
-fn report_lost_policies(inventory: &Inventory<'_>, selector: &Field<'_>) {
-    let selected = PodScope { labels: selector.labels(), ..PodScope::default() };
-    let workloads = Vec::from_iter(inventory.selected_workloads(&selected).map(|workload| workload.pods()));
-    for policy in ["AuthorizationPolicy", "RequestAuthentication"]
-        .into_iter()
-        .flat_map(|kind| inventory.all(SECURITY, kind))
-    {
-        let mut scope =
-            PodScope::new(&policy.namespace, labels(&policy.value["spec"]["selector"]["matchLabels"]));
-        scope.namespace.take_if(|namespace| *namespace == inventory.options.istio_root_namespace);
-        let names_gateway = policy.namespace.contains("ingress")
-            || scope
-                .labels
-                .iter()
-                .any(|(name, value)| selected.labels.contains_key(name) || value.contains("ingress"));
-        let applies = match workloads.is_empty() {
-            true => scope.may_overlap(&selected) && (scope.namespace.is_none() || names_gateway),
-            false => workloads.iter().any(|pods| scope.covers(pods)),
-        };
-        if applies {
-            selector.widens(format!("{policy} may restrict Istio's gateway, and does not apply to the new one: write an AccessPolicy with a targetRef to it"));
         }
     }
 }

@@ -1,23 +1,19 @@
 //! The mesh's settings in an IstioOperator or in Istio's ConfigMap, and the external authorizers among its `extensionProviders`.
 
+use super::NETWORKING;
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, list};
 use sealane_agent_source::manifests::untyped_objects::ManifestText;
 use sealane_core::name::ServiceKey;
-use sealane_core::time::Millis;
-use sealane_route::access::{Authorizer, AuthorizerProtocol, is_authorizer_header};
+use sealane_route::access::{Authorizer, AuthorizerKind, AuthorizerProtocol, is_authorizer_header};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The fields of a provider that can be left out without admitting more, and what differs then.
-const OMITTED_FIELDS: [(&str, &str); 5] = [
+const OMITTED_FIELDS: [(&str, &str); 4] = [
     ("failOpen", "requests get 503 while the authorizer fails"),
     ("statusOnError", "the status is always 503"),
     ("headersToDownstreamOnDeny", "a refusal's other headers reach the client too"),
-    (
-        "headersToDownstreamOnAllow",
-        "no header of an admitting answer reaches the client, not even a refreshed cookie",
-    ),
     ("clearRouteCache", "the authorizer cannot change a request's route"),
 ];
 
@@ -104,9 +100,10 @@ fn read_provider(inventory: &Inventory<'_>, provider: &Field<'_>) -> Option<Auth
             field.warn(format!("is left out: {difference}"));
         }
     }
-    if protocol == AuthorizerProtocol::Grpc {
-        config.widens(
-            "if the authorizer sets or removes headers, list them in responseHeaders: otherwise the application gets the client's values",
+    for field in config.get("includeAdditionalHeadersInCheck").unread() {
+        field.accept();
+        field.widens(
+            "is left out: the authorizer gets no constant headers, and may decide differently without them",
         );
     }
     // Istio's default is ten minutes.
@@ -119,38 +116,51 @@ fn read_provider(inventory: &Inventory<'_>, provider: &Field<'_>) -> Option<Auth
         &["includeRequestHeadersInCheck", "includeHeadersInCheck"],
         &["host", "authorization"],
     );
-    let response_headers = headers(&config, &["headersToUpstreamOnAllow"], &[]);
-    if response_headers.iter().any(|name| name == "authorization") {
-        config
-            .warn("rules check the client's token, not the one that the authorizer puts into Authorization");
-    }
+    let response_headers = match protocol {
+        AuthorizerProtocol::Http => headers(&config, &["headersToUpstreamOnAllow"], &[]),
+        AuthorizerProtocol::Grpc => vec![Authorizer::ANY_HEADER.to_owned()],
+    };
+    let client_headers = match protocol {
+        AuthorizerProtocol::Http => headers(&config, &["headersToDownstreamOnAllow"], &[]),
+        AuthorizerProtocol::Grpc => vec!["set-cookie".to_owned()],
+    };
     let path_prefix = config.get("pathPrefix").text().unwrap_or_default().to_owned();
     let port = config.get("port").require(config.get("port").integer());
-    let (service, is_import) = service(inventory, &config.get("service"))?;
+    let (service, kind) = service(inventory, &config.get("service"))?;
     Some(Authorizer {
-        service,
-        is_import,
-        port: port?,
-        protocol,
         timeout: timeout.min(Authorizer::MAX_TIMEOUT),
         path_prefix,
         request_headers,
         response_headers,
-        policy_created: Millis::default(),
+        client_headers,
+        ..Authorizer::new(service, kind, port?, protocol)
     })
 }
 
-/// The Service of `[NAMESPACE/]HOST`, and whether it is an import.
-fn service(inventory: &Inventory<'_>, field: &Field<'_>) -> Option<(ServiceKey, bool)> {
+/// Whether a ServiceEntry leads this host to the loopback address, and so to the calling pod.
+fn is_loopback(inventory: &Inventory<'_>, host: &str) -> bool {
+    inventory.all(NETWORKING, "ServiceEntry").into_iter().map(|entry| &entry.value["spec"]).any(|spec| {
+        let addresses = Vec::from_iter(list(&spec["endpoints"]).map(|endpoint| &endpoint["address"]));
+        list(&spec["hosts"]).any(|own| own == host) && addresses == ["127.0.0.1"]
+    })
+}
+
+/// What `[NAMESPACE/]HOST` names.
+fn service(inventory: &Inventory<'_>, field: &Field<'_>) -> Option<(ServiceKey, AuthorizerKind)> {
     let text = field.required_text()?;
     let (namespace, host) = text.split_once('/').unwrap_or(("", text));
+    if is_loopback(inventory, host) {
+        return Some((
+            ServiceKey::parse(&format!("default/{}", Authorizer::LOCALHOST)).ok()?,
+            AuthorizerKind::Pod,
+        ));
+    }
     let service = inventory.resolve_host(host, namespace).and_then(|service| {
-        Some((ServiceKey::parse(&format!("{}/{}", service.namespace, service.name)).ok()?, service.is_import))
+        let kind = if service.is_import { AuthorizerKind::ServiceImport } else { AuthorizerKind::Service };
+        Some((ServiceKey::parse(&format!("{}/{}", service.namespace, service.name)).ok()?, kind))
     });
     if service.is_none() {
-        field.fail(
-            "must be a Service, as in opa.auth.svc.cluster.local: a ServiceEntry cannot be an authorizer",
-        );
+        field.fail("must be a Service, as in opa.auth.svc.cluster.local, or a ServiceEntry of the input for 127.0.0.1");
     }
     service
 }

@@ -23,6 +23,11 @@ pub(super) struct PodPorts {
 
 impl PodPorts {
     pub(super) fn new(inventory: &Inventory<'_>, scope: &PodScope) -> Self {
+        if let Some(gateway) = &scope.gateway {
+            let (http, tcp) = (gateway.http_ports.clone(), gateway.tcp_ports.clone());
+            let all = [&http[..], &tcp].concat();
+            return PodPorts { all, http, tcp, undeclared: Vec::new(), https: Vec::new(), is_gateway: true };
+        }
         let [mut all, mut http, mut tcp, mut undeclared, mut https] = <[BTreeSet<u16>; 5]>::default();
         for port in inventory.pod_ports(scope) {
             let number = port.number;

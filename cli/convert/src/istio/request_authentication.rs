@@ -1,16 +1,18 @@
-//! A RequestAuthentication gives the issuers for the conditions on tokens. It requires no token, so it gives no policy itself.
+//! A RequestAuthentication gives the issuers for the conditions on tokens. It requires no token, so it gives a policy only to set headers.
 
-use super::call_set::{intersect_tokens, matches_wildcard};
-use super::targets::{scopes, targets};
+use super::call_set::{CallSet, intersect_tokens, matches_wildcard};
+use super::targets::{GatewayPods, scopes, targets};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, list};
+use crate::rule_spec::CLUSTER_KEYS;
 use crate::scope::PodScope;
 use crate::scope_index::ScopeIndex;
-use sealane_route::access::TokenRule;
+use sealane_route::access::{AccessRule, TokenLocation, TokenRule, TokenSource};
+use std::sync::Arc;
 
 #[derive(Clone)]
 pub(super) struct RequestAuthentication<'a> {
-    object: &'a InputObject,
+    pub(super) object: &'a InputObject,
     scopes: Vec<PodScope>,
     /// Without audiences, a rule stands for any audience.
     issuers: Vec<TokenRule>,
@@ -20,12 +22,16 @@ pub(super) struct RequestAuthentication<'a> {
 
 impl<'a> RequestAuthentication<'a> {
     /// Reads the object, and returns it once for each of its targets.
-    pub(super) fn read(inventory: &Inventory<'_>, object: &'a InputObject) -> Vec<(PodScope, Self)> {
+    pub(super) fn read(
+        inventory: &Inventory<'_>,
+        gateways: &GatewayPods<'_>,
+        object: &'a InputObject,
+    ) -> Vec<(PodScope, Self)> {
         let spec = object.access_spec();
         let issuers: Vec<_> = spec.get("jwtRules").items().iter().map(jwt_rule).collect();
         let splits_scp = list(spec.get("jwtRules").peek())
             .all(|rule| list(&rule["spaceDelimitedClaims"]).any(|name| name == "scp"));
-        let scopes = scopes(inventory, &spec).into_iter().map(|(scope, _)| scope).collect();
+        let scopes = scopes(inventory, gateways, &spec).into_iter().map(|(scope, _)| scope).collect();
         object.report_unread();
         if issuers.is_empty() {
             spec.warn("is not converted: it names no issuer");
@@ -38,54 +44,97 @@ impl<'a> RequestAuthentication<'a> {
         let read = RequestAuthentication { object, scopes, issuers, splits_scp };
         read.scopes.iter().map(|scope| (scope.clone(), read.clone())).collect()
     }
+
+    /// The requests with an invalid token, if a valid one sets headers. Denying them makes the proxy verify every token.
+    pub(super) fn invalid_token_calls(&self) -> Option<Vec<CallSet>> {
+        let optional = |issuer: &TokenRule| AccessRule {
+            token: Some(Arc::new(TokenRule { is_optional: true, ..issuer.clone() })),
+            ..AccessRule::default()
+        };
+        let sets_headers = self.issuers.iter().any(|issuer| issuer.header_names().next().is_some());
+        let of_source = |source: &TokenSource| {
+            CallSet::all_except(self.issuers.iter().filter(|it| it.source == *source).map(optional).collect())
+        };
+        let sources = std::collections::BTreeSet::from_iter(self.issuers.iter().map(|issuer| &issuer.source));
+        sets_headers.then(|| sources.into_iter().map(of_source).collect())
+    }
 }
 
-fn jwt_rule(rule: &Field<'_>) -> TokenRule {
+/// The source of an issuer's keys, in the form of [`TokenRule::key_set`] in this crate.
+fn key_set(rule: &Field<'_>) -> String {
     let (issuer, uri) = (rule.get("issuer"), rule.get("jwksUri"));
     let (keys, address) = (rule.get("jwks").text(), uri.text());
-    let fetched = if address.is_some() { &uri } else { &issuer };
-    if keys.is_none() && fetched.text().is_some_and(|url| !url.starts_with("https://")) {
-        fetched.fail("keys are fetched only over HTTPS: set an https jwksUri, or put the keys into jwks");
-    }
     if keys.is_some() && address.is_some() {
         uri.fail("set only one of jwks and jwksUri: which of them Istio uses depends on its settings");
     }
-    check_token_location(rule);
+    let fetched = if address.is_some() { &uri } else { &issuer };
+    let Some(url) = fetched.text().filter(|_| keys.is_none()) else {
+        return keys.unwrap_or_default().trim().to_owned();
+    };
+    let host = url.split(['/', ':']).nth(3).unwrap_or_default();
+    if host == "kubernetes.default" || host.starts_with("kubernetes.default.svc") {
+        return CLUSTER_KEYS.to_owned();
+    }
+    if url.starts_with("http://") && host.split('.').nth(2) == Some("svc") {
+        fetched.warn(
+            "the agent fetches these keys in plaintext, and has no sidecar: let the issuer's pods admit that, and add the Service's \
+             address to the agent's --jwks-allowed-ranges",
+        );
+        if address.is_none() {
+            fetched.fail("OIDC discovery needs HTTPS: set jwksUri to the issuer's key set");
+        }
+    } else if !url.starts_with("https://") {
+        fetched.fail("keys are fetched only over HTTPS, or from NAME.NAMESPACE.svc: set such a jwksUri, or put the keys into jwks");
+    }
+    address.unwrap_or_default().trim().to_owned()
+}
+
+fn jwt_rule(rule: &Field<'_>) -> TokenRule {
+    let (key_set, locations) = (key_set(rule), token_locations(rule));
     if !rule.get("forwardOriginalToken").flag() {
         rule.warn("Istio removes the token from the request, but here the application gets it");
     }
-    for field in
-        ["outputPayloadToHeader", "outputClaimToHeaders"].iter().flat_map(|name| rule.get(name).unread())
-    {
-        field.reject(
-            "has no counterpart, so a client could forge these headers: let the application read the token, and remove this field",
-        );
-    }
+    let claim_header = |item: &Field<'_>| {
+        Some((
+            item.get("header").required_text()?.to_ascii_lowercase(),
+            item.get("claim").required_text()?.to_owned(),
+        ))
+    };
     rule.get("spaceDelimitedClaims").items().iter().for_each(|name| _ = name.accept_if(&["scope", "scp"]));
     for field in ["timeout", "spaceDelimitedClaims"].iter().flat_map(|name| rule.get(name).unread()) {
         field.accept();
         field.warn("has no counterpart, and is left out");
     }
     TokenRule {
-        issuer: issuer.required_text().unwrap_or_default().to_owned(),
+        issuer: rule.get("issuer").required_text().unwrap_or_default().to_owned(),
         audiences: rule.get("audiences").texts().into_iter().map(str::to_owned).collect(),
-        key_set: keys.or(address).unwrap_or_default().trim().to_owned(),
+        key_set,
+        source: TokenSource { locations, is_from_authorizer: false },
+        claim_headers: rule.get("outputClaimToHeaders").items().iter().filter_map(claim_header).collect(),
+        payload_header: rule.get("outputPayloadToHeader").text().map(str::to_ascii_lowercase),
         ..TokenRule::default()
     }
 }
 
-fn check_token_location(rule: &Field<'_>) {
-    let is_bearer = |header: &Field<'_>| {
-        header.get("name").text().is_some_and(|name| name.eq_ignore_ascii_case("authorization"))
-            && header.get("prefix").text().is_some_and(|prefix| prefix.trim_end() == "Bearer")
+fn token_locations(rule: &Field<'_>) -> Vec<TokenLocation> {
+    let header = |item: &Field<'_>| {
+        let (name, prefix) =
+            (item.get("name").required_text()?.to_ascii_lowercase(), item.get("prefix").text());
+        Some(TokenLocation::Header { name, prefix: prefix.unwrap_or_default().to_owned() })
     };
-    let (bearer, headers): (Vec<_>, Vec<_>) =
-        rule.get("fromHeaders").items().into_iter().partition(is_bearer);
-    for other in [headers, rule.get("fromParams").items(), rule.get("fromCookies").items()].concat() {
-        const REASON: &str = "has no counterpart: a token is read only from Authorization: Bearer";
-        other.accept();
-        if bearer.is_empty() { other.fail(REASON) } else { other.warn(REASON) }
+    let names = |list| rule.get(list).texts().into_iter().map(str::to_owned);
+    let mut locations = Vec::from_iter(rule.get("fromHeaders").items().iter().filter_map(header));
+    locations.extend(
+        names("fromCookies")
+            .map(TokenLocation::Cookie)
+            .chain(names("fromParams").map(TokenLocation::QueryParameter)),
+    );
+    match &locations[..] {
+        [] => rule.warn("Istio also reads a token from ?access_token=. If clients send it there, add fromParams and fromHeaders"),
+        [TokenLocation::Header { name, prefix }] if name == "authorization" && prefix.trim_end() == "Bearer" => locations.clear(),
+        _ => {}
     }
+    locations
 }
 
 /// The issuers that all these pods trust.
@@ -98,7 +147,9 @@ pub(super) fn trusted_issuers(
     let mut trusted = Vec::new();
     // A waypoint and a pod's own proxy do not share verified tokens.
     let is_at_pod = |object: &InputObject| targets(&object.access_spec()).is_empty();
-    let at_same_proxy = all.overlapping(pods).filter(|it| is_at_pod(it.object) == is_at_pod(field.object));
+    let at_same_proxy = all
+        .overlapping(pods)
+        .filter(|it| pods.gateway.is_some() || is_at_pod(it.object) == is_at_pod(field.object));
     for RequestAuthentication { object, scopes, issuers, splits_scp } in at_same_proxy {
         if scopes.iter().any(|scope| scope.covers(pods)) {
             if object.has_errors() {
@@ -107,7 +158,13 @@ pub(super) fn trusted_issuers(
             if reads_scp && !splits_scp {
                 field.fail(format!("scp is always split at spaces, which may admit more tokens: list it in spaceDelimitedClaims of {object}"));
             }
-            trusted.extend_from_slice(issuers);
+            // The RequestAuthentication's own policy sets the headers.
+            let without_headers = |issuer: &TokenRule| TokenRule {
+                claim_headers: Default::default(),
+                payload_header: None,
+                ..issuer.clone()
+            };
+            trusted.extend(issuers.iter().map(without_headers));
         } else {
             field.warn(format!(
                 "accepts no token of {object}, which may select only some of this policy's pods"

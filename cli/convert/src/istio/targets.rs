@@ -1,7 +1,8 @@
-//! The pods that a security policy applies to.
+//! The pods and the Gateways that a security policy applies to.
 
 use crate::field::Field;
 use crate::inventory::{Inventory, ServiceRef};
+use crate::labels::Labels;
 use crate::scope::PodScope;
 use sealane_route::access::AccessRule;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,11 +62,78 @@ pub(super) fn targets<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
     [spec.get("targetRef").one_or_many(), spec.get("targetRefs").items()].concat()
 }
 
-/// The pods of a policy, which may name Services instead of a selector.
-pub(super) fn scopes(inventory: &Inventory<'_>, spec: &Field<'_>) -> Vec<(PodScope, Option<TargetService>)> {
+/// The converted Gateways: the selector of each Istio Gateway, and the scope that replaces its pods.
+#[derive(Default)]
+pub(super) struct GatewayPods<'a>(pub(super) Vec<(Field<'a>, PodScope)>);
+
+impl GatewayPods<'_> {
+    /// The Gateways whose pods in Istio a policy selects, and whether it names a label of their selectors.
+    fn selected_by(
+        &self,
+        inventory: &Inventory<'_>,
+        spec: &Field<'_>,
+        policy: &PodScope,
+    ) -> (Vec<PodScope>, bool) {
+        let (mut selected, mut is_named) = (Vec::new(), false);
+        for (selector, gateway) in &self.0 {
+            let labels = selector.labels();
+            let names_label = policy.labels.iter().any(|(name, value)| labels.get(name) == Some(value));
+            match selects_gateway(inventory, policy, labels) {
+                Some(true) => {
+                    selected.push(gateway.clone());
+                    is_named |= names_label;
+                }
+                Some(false) => {}
+                None => selector.widens(format!(
+                    "{} may restrict Istio's gateway, and does not apply to the new one: add the gateway's Deployment to the input",
+                    spec.object
+                )),
+            }
+        }
+        (selected, is_named)
+    }
+}
+
+/// Whether a policy selects the pods of Istio's gateway; `None` if only their workload could tell.
+fn selects_gateway(inventory: &Inventory<'_>, policy: &PodScope, labels: Labels) -> Option<bool> {
+    let selected = PodScope { labels, ..PodScope::default() };
+    let workloads = Vec::from_iter(inventory.selected_workloads(&selected).map(|workload| workload.pods()));
+    if !workloads.is_empty() {
+        return Some(workloads.iter().any(|pods| policy.covers(pods)));
+    }
+    let is_of_gateway = |name: &str| name.contains("ingress") || name.contains("gateway");
+    let has_its_labels = policy.labels.iter().all(|(name, value)| selected.labels.get(name) == Some(value));
+    let names_gateway = policy.labels.values().any(|value| value == "istio-ingressgateway")
+        && selected.labels.values().any(|value| value.ends_with("ingressgateway"));
+    if !policy.may_overlap(&selected) {
+        Some(false)
+    } else if has_its_labels && (policy.namespace.is_none() || !policy.labels.is_empty())
+        || names_gateway && policy.labels.len() == 1
+    {
+        Some(true)
+    } else {
+        let may_select = policy.namespace.as_deref().is_none_or(is_of_gateway)
+            || policy.labels.values().any(|value| is_of_gateway(value));
+        (!may_select).then_some(false)
+    }
+}
+
+/// The pods or the Gateways of a policy, which may name Services instead of a selector.
+pub(super) fn scopes(
+    inventory: &Inventory<'_>,
+    gateways: &GatewayPods<'_>,
+    spec: &Field<'_>,
+) -> Vec<(PodScope, Option<TargetService>)> {
     let targets = targets(spec);
     if targets.is_empty() {
-        return vec![(scope(inventory, spec), None)];
+        let pods = scope(inventory, spec);
+        let (gateways, is_only_for_gateways) = gateways.selected_by(inventory, spec, &pods);
+        return (!is_only_for_gateways)
+            .then_some(pods)
+            .into_iter()
+            .chain(gateways)
+            .map(|scope| (scope, None))
+            .collect();
     }
     if spec.get("targetRef").is_set() && targets.len() > 1 {
         spec.get("targetRef").fail("Istio ignores it beside targetRefs: list all targets there");

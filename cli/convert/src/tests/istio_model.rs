@@ -10,6 +10,7 @@ use sealane_agent_model::index::policy::{IndexedPolicy, PodLabels, PodMtlsMode};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 use sealane_route::access::{AccessDecision, AccessTable, CallerIdentity, TokenError, TokenRule};
+use sealane_route::matches::DescribedRequest;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -202,7 +203,7 @@ fn converted_outcome(table: &AccessTable, is_strict: bool, call: &Call) -> Outco
         return Outcome::Refused;
     }
     let Some(rules) = table.request_rules(caller.as_ref(), call.port) else { return Outcome::Admitted };
-    let decision = rules.decide(call.method.as_bytes(), call.path.as_bytes(), |rule: &TokenRule| {
+    let decision = rules.decide(&DescribedRequest::new(call.method, call.path), |rule: &TokenRule| {
         let (issuer, subject, group) = call.token.ok_or(TokenError::Missing)?;
         let claims = json!({"iss": issuer, "sub": subject, "aud": "shop", "group": group});
         if claims["iss"] != rule.issuer {

@@ -5,6 +5,7 @@ use crate::policy_status::PolicyStatus;
 use crate::proxy_config::SharedProxyConfig;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::model::service::{Port, Protocol};
+use sealane_route::access::AuthorizerKind;
 use sealane_route::access::{AccessPolicy, Authorizer};
 
 /// Why an authorizer cannot be asked.
@@ -66,7 +67,9 @@ fn check(
 ) -> Result<(), AuthorizerProblem> {
     let (key, no_port) = (&authorizer.service, AuthorizerProblem::PortNotFound(authorizer.port));
     let is_named = |port: &&Port| port.port == authorizer.port && port.protocol == Protocol::Tcp;
-    let has_endpoints = if authorizer.is_import {
+    let has_endpoints = if authorizer.kind == AuthorizerKind::Pod {
+        true
+    } else if authorizer.kind == AuthorizerKind::ServiceImport {
         let import = &config.outbound.get(key).ok_or(AuthorizerProblem::ImportNotFound)?.import;
         import.ports.iter().find(is_named).ok_or(no_port)?;
         !import.candidates.is_empty()

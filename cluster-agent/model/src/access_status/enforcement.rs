@@ -216,6 +216,13 @@ pub(super) fn check_gateway(
             let message = format!("Sealane serves no Gateway {}/{name}", key.namespace);
             status.report("spec.targetRef", ReportReason::NoGateway, ReportEffect::NoClientRefused, message);
         }
+        target
+            if let Some(route) = target.route(key)
+                && gateways.is_some_and(|gateways| !gateways.routes.contains_key(&route)) =>
+        {
+            let message = format!("no Gateway of Sealane serves the {route}");
+            status.report("spec.targetRef", ReportReason::NoGateway, ReportEffect::NoClientRefused, message);
+        }
         _ if policy.mode() == Some(PolicyMode::Audit) => report_audit(status),
         _ => {}
     }
@@ -224,6 +231,15 @@ pub(super) fn check_gateway(
     }
     let if_enforced = match policy.target {
         PolicyTarget::Exit(_) => "it applies to every caller of its exit",
+        PolicyTarget::Route { rule: None, .. } => "it applies to every request of its route",
+        PolicyTarget::Route { rule: Some(ref rule), .. } => {
+            match policy.target.route(key).and_then(|route| index.rule_position(&route, rule)) {
+                Some(_) => "it applies to every request of its rule",
+                None => {
+                    "the route has no single valid rule with this sectionName, so it applies to the whole route"
+                }
+            }
+        }
         _ => "it applies to every client of its Gateway",
     };
     status.derive_condition(ConditionType::Enforced, if_enforced);

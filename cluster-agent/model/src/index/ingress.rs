@@ -48,6 +48,8 @@ pub struct IngressIndex {
     pub objects: IngressObjects,
     /// The routes that have a Gateway or a ListenerSet as a parent, or still have a status for one.
     pub routes: SharedMap<ObjectKey, IndexedRoute>,
+    /// The TrafficPolicies that target a route.
+    route_policies: SharedMap<ObjectKey, Arc<RoutingObject>>,
     sync: IngressSync,
     versions: IngressVersions,
     routes_by_backend: MultiMap<ServiceKey, ObjectKey>,
@@ -106,6 +108,11 @@ impl IngressIndex {
     }
 
     pub(super) fn set_route(&mut self, key: &ObjectKey, route: Option<&IndexedRoute>) {
+        let policy =
+            route.map(|route| Arc::clone(&route.object)).filter(|object| object.route_target.is_some());
+        if shared_map::set(&mut self.route_policies, key, policy) {
+            self.invalidate();
+        }
         let is_needed = |route: &&IndexedRoute| {
             let has_status = route.stored.as_ref().is_some_and(|stored| stored.has_entry_of(CONTROLLER_NAME));
             self.sync != IngressSync::Disabled

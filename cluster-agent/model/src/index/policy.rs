@@ -9,6 +9,7 @@ mod header;
 mod invalid;
 mod key_source;
 mod raw;
+mod route_access;
 mod rule;
 mod scope;
 mod selector;
@@ -213,7 +214,7 @@ impl ClusterIndex {
             };
             let rules =
                 if policy.may_deny() { access.rules.iter().map(restricted).collect() } else { Vec::new() };
-            let restricted = AccessPolicy { name: access.name.clone(), mode: access.mode, rules };
+            let restricted = AccessPolicy::new(&access.name, access.mode, rules);
             (access.mode == PolicyMode::Enforce).then(|| Arc::new(restricted))
         };
         self.selecting(namespace, Some(&PodLabels::unknown())).into_iter().filter_map(possible).collect()

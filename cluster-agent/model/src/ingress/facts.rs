@@ -6,7 +6,8 @@ use crate::shared_map::SharedMap;
 use sealane_agent_ingress::inputs::{ClusterFacts, CrossNamespaceRef};
 use sealane_core::model::service::{Port, ServiceKind};
 use sealane_core::name::{Namespace, ServiceKey};
-use sealane_route::object::{RoutingObject, Target, TargetKind};
+use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
+use sealane_route::rule_policy::RulePolicy;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,6 +30,16 @@ impl ClusterFacts for IndexFacts<'_> {
         let routes = self.index.ingress.routes.values().map(|route| &route.object);
         let kept = routes.filter(|route| self.assumed.iter().all(|new| new.meta.key != route.meta.key));
         kept.chain(self.assumed).filter(|route| !route.gateway_parents.is_empty()).cloned().collect()
+    }
+
+    fn rule_policies(&self, route: &ObjectKey) -> Vec<(Option<String>, RulePolicy)> {
+        let policies = self.index.routing.traffic_policies(&route.namespace);
+        let of_route = policies
+            .filter(|object| object.route_target.as_ref().is_some_and(|target| target.route == *route));
+        of_route
+            .filter_map(|object| object.rule_policy())
+            .map(|(target, policy)| (target.rule.clone(), policy))
+            .collect()
     }
 
     fn namespace_labels(&self, namespace: &str) -> BTreeMap<String, String> {

@@ -75,8 +75,7 @@ impl IngressStateBuilder {
 }
 
 fn access(index: &ClusterIndex, translation: &Translation) -> BTreeMap<ObjectName, AccessTable> {
-    let of_gateway = |gateway: &ObjectName| {
-        Some((gateway.clone(), index.access_to_gateway(&gateway.namespace.parse().ok()?, &gateway.name)))
-    };
-    translation.gateways.keys().chain(translation.unprovisioned.keys()).filter_map(of_gateway).collect()
+    let of_gateway =
+        |gateway: &ObjectName| (gateway.clone(), index.access_to_gateway_and_routes(gateway, translation));
+    translation.gateways.keys().chain(translation.unprovisioned.keys()).map(of_gateway).collect()
 }

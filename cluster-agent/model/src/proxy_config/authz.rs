@@ -109,7 +109,7 @@ mod tests {
     fn access(name: &str, identities: &[&str]) -> Arc<AccessPolicy> {
         let identities = identities.iter().map(|&identity| identity.to_owned()).collect();
         let rules = vec![AccessRule { identities, ports: vec![8080], ..AccessRule::default() }];
-        Arc::new(AccessPolicy { name: name.to_owned(), mode: PolicyMode::Enforce, rules })
+        Arc::new(AccessPolicy::new(name, PolicyMode::Enforce, rules))
     }
 
     #[test]
@@ -130,6 +130,7 @@ mod tests {
             mode: wire::AccessMode::Enforce.into(),
             rules: vec![rule(identity)],
             required_features: vec!["access-policies".to_owned()],
+            route: None,
         };
         assert_eq!(encoded, [policy("shop/a", "*"), policy("shop/b", "*/sa/web")]);
     }

@@ -6,6 +6,7 @@
 //! A stream computes some parts only for a proxy that has their feature: routes, rate limits, gateway ports, local calls, key sets
 //! and authorizers. Those parts need no downgrade.
 
+use sealane_proto::agent::v1::IngressDelta;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::agent::v1::proxy_item_key::Kind as Key;
 use sealane_proto::agent::v1::{
@@ -15,10 +16,10 @@ use sealane_proto::compat::{downgrade_import, is_short};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::{
-    FEATURE_DENY_RULES, FEATURE_DRAINS, FEATURE_EGRESS, FEATURE_IDENTITY_GRANTS, FEATURE_LONG_NAMES,
-    FEATURE_TRAFFIC_POLICY_V2, has_feature,
+    FEATURE_ACCESS_RULES_V2, FEATURE_DENY_RULES, FEATURE_DRAINS, FEATURE_EGRESS, FEATURE_IDENTITY_GRANTS,
+    FEATURE_LONG_NAMES, FEATURE_SESSION_PERSISTENCE, FEATURE_TRAFFIC_POLICY_V2, has_feature,
 };
-use sealane_proto::required_features::{WITH_CAPTURE, is_enforced, of_enforced};
+use sealane_proto::required_features::{WITH_CAPTURE, is_enforced, of_enforced, of_policy};
 use sealane_proto::types::v1::{Candidate, Protocol};
 use serde_json::Value;
 
@@ -26,7 +27,11 @@ use serde_json::Value;
 pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
     downgrade_access_policies(delta, proxy);
     if !has_feature(proxy, FEATURE_TRAFFIC_POLICY_V2) {
-        remove_traffic_policy_v2_fields(delta);
+        rewrite_tables(delta, ["failoverOnErrors", "sessionCookie"], remove_traffic_policy_v2_fields);
+    }
+    if !has_feature(proxy, FEATURE_SESSION_PERSISTENCE) {
+        rewrite_tables(delta, ["session_persistence", "sessionCookie"], remove_session_fields);
+        delta.ingress.iter_mut().for_each(downgrade_gateway);
     }
     if !has_feature(proxy, FEATURE_DRAINS) {
         mark_drained_candidates(delta);
@@ -49,8 +54,8 @@ fn downgrade_access_policies(delta: &mut ProxyDelta, proxy: &Hello) {
         // A policy without rules does not apply to plaintext callers.
         delta.set_mtls(Mtls::Strict);
     }
-    if !has_feature(proxy, FEATURE_DENY_RULES) {
-        remove_audited_denies(delta);
+    if !has_feature(proxy, FEATURE_DENY_RULES) || !has_feature(proxy, FEATURE_ACCESS_RULES_V2) {
+        remove_unreadable_audits(delta, proxy);
     }
     for item in &mut delta.upserts {
         if let Some(Kind::Inbound(inbound)) = &mut item.kind
@@ -70,35 +75,45 @@ fn downgrade_access_policies(delta: &mut ProxyDelta, proxy: &Hello) {
     }
 }
 
-/// A proxy without deny rules would read an audited deny as an allow rule, and report all other callers.
-fn remove_audited_denies(delta: &mut ProxyDelta) {
+/// A proxy without deny rules would read an audited deny as an allow rule, and report all other callers. One without
+/// `access-rules-v2` would refuse the whole delta for a path of a newer form.
+fn remove_unreadable_audits(delta: &mut ProxyDelta, proxy: &Hello) {
     for item in &mut delta.upserts {
         if let Some(Kind::Inbound(inbound)) = &mut item.kind {
             let targets = inbound.ports.iter_mut().flat_map(|port| &mut port.targets);
-            remove_audited_denies_from(&mut inbound.access, targets.map(|target| &mut target.access));
+            remove_unreadable_audits_from(
+                proxy,
+                &mut inbound.access,
+                targets.map(|target| &mut target.access),
+            );
         }
     }
     if let Some(unlisted) = &mut delta.unlisted_access {
-        remove_audited_denies_from(
+        remove_unreadable_audits_from(
+            proxy,
             &mut unlisted.policies,
             unlisted.pods.iter_mut().map(|pod| &mut pod.access),
         );
     }
     let own = delta.own_access.iter_mut().map(|own| &mut own.policies);
     for policies in own.chain(delta.mesh.iter_mut().map(|mesh| &mut mesh.access)) {
-        remove_audited_denies_from(policies, std::iter::empty());
+        remove_unreadable_audits_from(proxy, policies, std::iter::empty());
     }
 }
 
 /// Also removes the policies that have no other rule, and renumbers `references`, which are indexes into `policies`.
-fn remove_audited_denies_from<'a>(
+fn remove_unreadable_audits_from<'a>(
+    proxy: &Hello,
     policies: &mut Vec<AccessPolicy>,
     references: impl Iterator<Item = &'a mut Vec<u32>>,
 ) {
     let (mut new_indexes, mut kept) = (Vec::new(), 0);
     policies.retain_mut(|policy| {
         let is_unchanged = is_enforced(policy) || policy.rules.is_empty();
-        policy.rules.retain(|rule| is_unchanged || rule.deny.is_none());
+        let is_too_new = !has_feature(proxy, FEATURE_ACCESS_RULES_V2)
+            && of_policy(policy).contains(FEATURE_ACCESS_RULES_V2);
+        let reads_denies = has_feature(proxy, FEATURE_DENY_RULES);
+        policy.rules.retain(|rule| is_unchanged || !is_too_new && (reads_denies || rule.deny.is_none()));
         let is_kept = is_unchanged || !policy.rules.is_empty();
         new_indexes.push(is_kept.then_some(kept));
         kept += u32::from(is_kept);
@@ -116,6 +131,7 @@ fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool
     for policy in policies.iter_mut().filter(|policy| is_unsupported && is_enforced(policy)) {
         policy.rules.clear();
         policy.required_features.clear();
+        policy.route = None;
     }
     is_unsupported
 }
@@ -149,12 +165,15 @@ fn mark_drained_candidates(delta: &mut ProxyDelta) {
     }
 }
 
-/// Removes `failoverOnErrors` and `affinity.sessionCookie` from the route tables. A proxy refuses a table with an unknown field,
-/// and with it the whole service.
-fn remove_traffic_policy_v2_fields(delta: &mut ProxyDelta) {
+/// Edits the route tables that have one of these words. A proxy refuses a table with an unknown field, and with it the whole service.
+fn rewrite_tables(delta: &mut ProxyDelta, words: [&str; 2], edit: fn(&mut Value)) {
     for routing in delta.upserts.iter_mut().filter_map(|item| routing_of(item.kind.as_mut()?)) {
-        if let Some(table) = without_v2_fields(&routing.table) {
-            routing.table = table;
+        // This runs for each proxy. So most tables are not parsed, and the others only as JSON, which compiles no regular expression.
+        let text =
+            str::from_utf8(&routing.table).ok().filter(|text| words.iter().any(|word| text.contains(word)));
+        if let Some(mut table) = text.and_then(|text| serde_json::from_str::<Value>(text).ok()) {
+            edit(&mut table);
+            routing.table = table.to_string().into_bytes();
         }
     }
 }
@@ -170,20 +189,66 @@ fn routing_of(item: &mut Kind) -> Option<&mut Routing> {
     }
 }
 
-/// The encoded table without the fields; `None` if it needs no change.
-fn without_v2_fields(table: &[u8]) -> Option<Vec<u8>> {
-    // This runs for each proxy. So most tables are not parsed, and the others only as JSON, which compiles no regular expression.
-    let text = str::from_utf8(table).ok()?;
-    if !text.contains("failoverOnErrors") && !text.contains("sessionCookie") {
-        return None;
-    }
-    let mut table: Value = serde_json::from_str(text).ok()?;
-    let spec = table.pointer_mut("/policy/spec")?.as_object_mut()?;
+fn remove_traffic_policy_v2_fields(table: &mut Value) {
+    let Some(spec) = table.pointer_mut("/policy/spec").and_then(Value::as_object_mut) else { return };
     spec.remove("failoverOnErrors");
     if spec.get("affinity").is_some_and(|affinity| affinity.get("sessionCookie").is_some()) {
         spec.remove("affinity");
     }
-    Some(table.to_string().into_bytes())
+}
+
+fn remove_session_fields(table: &mut Value) {
+    if let Some(cookie) =
+        table.pointer_mut("/policy/spec/affinity/sessionCookie").and_then(Value::as_object_mut)
+    {
+        cookie.retain(|name, _| !["path", "domain", "sameSite"].contains(&name.as_str()));
+    }
+    let ports = table["ports"].as_object_mut().into_iter().flat_map(|ports| ports.values_mut());
+    for rule in
+        ports.filter_map(|port| port["rules"].as_array_mut()).flatten().filter_map(Value::as_object_mut)
+    {
+        rule.remove("session_persistence");
+    }
+}
+
+/// Removes what the proxy of a Gateway would refuse with its whole host or configuration. A rule that would lose a limit answers 500.
+fn downgrade_gateway(delta: &mut IngressDelta) {
+    let edit_json = |bytes: &mut Vec<u8>, edit: fn(&mut Value)| {
+        if let Ok(mut value) = serde_json::from_slice(bytes) {
+            edit(&mut value);
+            *bytes = value.to_string().into_bytes();
+        }
+    };
+    delta.gateway.iter_mut().for_each(|config| edit_json(config, remove_gateway_settings));
+    delta.virtual_hosts.iter_mut().for_each(|host| edit_json(host, remove_rule_policies));
+}
+
+fn remove_gateway_settings(config: &mut Value) {
+    let Some(settings) = config.get_mut("settings").and_then(Value::as_object_mut) else { return };
+    settings.retain(|name, _| {
+        !["compression", "unlimitedSources", "proxyProtocolSources"].contains(&name.as_str())
+    });
+    if let Some(Value::Array(proxies)) = settings.remove("forwardedHeaderSources")
+        && let Some(Value::Array(trusted)) = settings.get_mut("trustedProxies")
+    {
+        trusted.extend(proxies);
+    }
+}
+
+fn remove_rule_policies(host: &mut Value) {
+    let tables = host["tables"].as_array_mut().into_iter().flatten();
+    for rule in
+        tables.filter_map(|table| table["rules"].as_array_mut()).flatten().filter_map(Value::as_object_mut)
+    {
+        rule.remove("session_persistence");
+        let policies = rule.remove("policies").unwrap_or_default();
+        let has_limit =
+            |policy: &Value| !policy["rate_limit"].is_null() || !policy["max_body_bytes"].is_null();
+        if policies.as_array().is_some_and(|policies| policies.iter().any(has_limit)) {
+            rule["filters"]["error"] =
+                "this proxy is too old for the limits of the rule's TrafficPolicy".into();
+        }
+    }
 }
 
 /// A version 1 proxy rejects a cluster name of more than 40 characters. It gets what it would get without those clusters.

@@ -91,6 +91,7 @@ mod tests {
                 name: "shop/deny".to_owned(),
                 mode: PolicyMode::Enforce,
                 rules: Vec::new(),
+                route: None,
             };
             shard.backends.values_mut().for_each(|backend| backend.access = [policy()].into_iter().collect());
         }

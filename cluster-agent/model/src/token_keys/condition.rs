@@ -48,6 +48,6 @@ fn fetched_sets<'a>(
         KeySource::Discovery { issuer: url, .. } | KeySource::Uri { uri: url, .. } => {
             Some((url.split('?').next()?, statuses.get(id).cloned().unwrap_or_default()))
         }
-        KeySource::Inline { .. } => None,
+        KeySource::Cluster | KeySource::Inline { .. } => None,
     })
 }

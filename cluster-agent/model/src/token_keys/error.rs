@@ -18,6 +18,8 @@ pub enum KeyFetchError {
     InvalidCaBundle,
     #[error("the agent's system has no root certificates: set caBundle")]
     NoSystemRoots,
+    #[error("clusterKeys needs an agent on Kubernetes: set jwksUri or jwks")]
+    NoApiServer,
     #[error("the discovery document is not a JSON object with issuer and jwks_uri")]
     InvalidDiscovery,
     #[error("the discovery document names another issuer: correct issuer, or set jwksUri")]

@@ -3,6 +3,7 @@
 //! Invariants: only the leader watches and writes. An object that the agent did not create is never adopted. An invalid
 //! Gateway keeps its objects, and thereby its address. Kubernetes deletes those of a deleted Gateway by their owner reference.
 
+mod defaults;
 mod objects;
 mod programmed;
 mod reconciler;
@@ -24,7 +25,6 @@ use sealane_agent_k8s::describe_watch_error;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::ingress::IngressState;
 use sealane_runtime::watch_ext::next_change;
-use serde_json::Value;
 use status::IngressStatuses;
 use std::future::ready;
 use std::sync::Arc;
@@ -33,6 +33,8 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 use workload::WorkloadWriter;
 
+pub use defaults::{LoadBalancerDefaults, WorkloadDefaults};
+
 /// The inputs of [`run_ingress_reconciler`].
 #[derive(Debug)]
 pub struct IngressSinkInputs {
@@ -40,8 +42,8 @@ pub struct IngressSinkInputs {
     pub state: watch::Receiver<Option<Arc<IngressState>>>,
     /// The namespaces in which the agent may run Gateways.
     pub namespaces: IngressNamespaces,
-    /// The pod spec that all Gateways share. Its first container is the proxy.
-    pub pod_spec: Value,
+    /// What the objects of all Gateways share.
+    pub defaults: WorkloadDefaults,
 }
 
 /// Reconciles the Gateways' objects and the statuses until stopped.
@@ -56,7 +58,7 @@ pub async fn run_ingress_reconciler(
         run_status_writer(client.clone(), statuses.subscribe(), leadership.clone(), stop.clone());
     let writer = WorkloadWriter {
         client,
-        pod_spec: inputs.pod_spec.clone(),
+        defaults: inputs.defaults.clone(),
         leadership: leadership.clone(),
         stop: stop.clone(),
     };

@@ -3,6 +3,7 @@
 use super::ProxyConfig;
 use crate::app::agent::Agent;
 use crate::app::handles::Handles;
+use crate::app::platform::AgentPlatform;
 use crate::token_keys::{KeyController, KeyFetcher, report, store};
 use sealane_agent_model::token_keys::KeySetStatuses;
 use sealane_runtime::egress::Egress;
@@ -11,7 +12,12 @@ use std::sync::Arc;
 
 impl ProxyConfig {
     /// Publishes the stored keys before it returns, so that a proxy's first delta has them.
-    pub(in crate::app) fn start_token_keys(&self, agent: &Agent, handles: &Handles) {
+    pub(in crate::app) fn start_token_keys(
+        &self,
+        agent: &Agent,
+        handles: &Handles,
+        platform: &AgentPlatform,
+    ) {
         let (Agent { tasks, stop, .. }, path) = (agent, agent.state.token_keys());
         let stored = Arc::new(store::load(&path, clock::now()).unwrap_or_else(|error| {
             tracing::error!(%error, path = %path.display(), "cannot use the stored keys of token issuers: fetching them again");
@@ -22,7 +28,10 @@ impl ProxyConfig {
         let controller = KeyController {
             catalog: handles.source.catalog.clone(),
             channels: self.key_sets.clone(),
-            fetcher: Arc::new(KeyFetcher::new(Egress::from_env(), agent.args.jwks_allowed_ranges.clone())),
+            fetcher: Arc::new(
+                KeyFetcher::new(Egress::from_env(), agent.args.jwks_allowed_ranges.clone())
+                    .with_api_server(platform.kube_client()),
+            ),
             metrics: handles.metrics.token_keys.clone(),
         };
         let reports = report::publish(

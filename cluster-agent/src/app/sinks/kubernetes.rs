@@ -9,7 +9,9 @@ use sealane_agent_identity::roots_config_map::run_roots_map_reconciler;
 use sealane_agent_k8s::{Kubernetes, RelistSignal};
 use sealane_agent_model::desired::ConfirmedExports;
 use sealane_agent_sink::kubernetes::foreign_status::run_foreign_status_reconciler;
-use sealane_agent_sink::kubernetes::ingress::{IngressSinkInputs, run_ingress_reconciler};
+use sealane_agent_sink::kubernetes::ingress::{
+    IngressSinkInputs, LoadBalancerDefaults, WorkloadDefaults, run_ingress_reconciler,
+};
 use sealane_agent_sink::kubernetes::policies::run_policy_status_reconciler;
 use sealane_agent_sink::kubernetes::routes::run_route_status_reconciler;
 use sealane_agent_sink::kubernetes::{self, KubernetesSinkInputs};
@@ -90,9 +92,14 @@ pub(in crate::app) fn start_maintenance(
 /// Runs the proxies of Gateways. Does nothing without `--ingress-namespaces`.
 pub(super) fn start_ingress_reconciler(agent: &Agent, handles: &Handles, client: &Client) {
     let Some(namespaces) = agent.args.ingress_namespaces.clone() else { return };
-    let pod_spec = agent.args.ingress_pods.pod_spec(&agent.address_for_pods(), &agent.own.trust_domain);
-    let Some(pod_spec) = pod_spec else { return };
-    let inputs = IngressSinkInputs { state: handles.config.ingress.clone(), namespaces, pod_spec };
+    let pods = &agent.args.ingress_pods;
+    let Some(pod_spec) = pods.pod_spec(&agent.address_for_pods(), &agent.own.trust_domain) else { return };
+    let load_balancer = LoadBalancerDefaults {
+        annotations: pods.load_balancer_annotations.iter().cloned().collect(),
+        class: pods.load_balancer_class.clone(),
+    };
+    let defaults = WorkloadDefaults { pod_spec, load_balancer_delay: pods.shutdown_delay, load_balancer };
+    let inputs = IngressSinkInputs { state: handles.config.ingress.clone(), namespaces, defaults };
     let leadership = handles.election.leadership.clone();
     agent.spawn_writer(run_ingress_reconciler(client.clone(), inputs, leadership, agent.stop.clone()));
 }

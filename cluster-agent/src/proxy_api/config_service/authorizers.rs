@@ -51,7 +51,10 @@ impl<'a> AuthorizerSubscriber<'a> {
     }
 
     fn named_by_rules(&self, is_import: bool) -> BTreeSet<ServiceKey> {
-        let of_kind = self.rules.authorizers().filter(|authorizer| authorizer.is_import == is_import);
+        let of_kind = self
+            .rules
+            .authorizers()
+            .filter(|authorizer| !authorizer.is_in_pod && authorizer.is_import == is_import);
         of_kind.filter_map(|authorizer| field::required(authorizer.service.clone(), "service").ok()).collect()
     }
 

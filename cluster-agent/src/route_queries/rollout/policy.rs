@@ -23,9 +23,10 @@ pub(super) fn check_access(
     let has_gateway_access = |proxy: &ProxyRoutes| {
         let applied = || {
             let gateway = proxy.gateway.as_ref()?;
-            let applied = proxy.applied_ingress.as_ref()?.access.get(gateway)?;
+            let applied = proxy.applied_ingress.as_ref()?;
             Some(
-                *applied == inputs.index().access_to_gateway(&gateway.namespace.parse().ok()?, &gateway.name),
+                *applied.access.get(gateway)?
+                    == inputs.index().access_to_gateway_and_routes(gateway, &applied.translation),
             )
         };
         applied().unwrap_or(true)

@@ -126,7 +126,7 @@ fn policies_that_are_no_allowlists_are_marked() {
     let index = index(&[("shop", "cart", json!({}))]);
     let suffix = |ports| {
         let rules = vec![AccessRule { ports, ..AccessRule::deny_all() }];
-        let access = AccessPolicy { name: String::new(), mode: PolicyMode::Enforce, rules };
+        let access = AccessPolicy::new("", PolicyMode::Enforce, rules);
         let (_, empty) = index.policies.iter().next().unwrap();
         policy_suffix(&IndexedPolicy { access: Some(Arc::new(access)), ..IndexedPolicy::clone(empty) })
     };

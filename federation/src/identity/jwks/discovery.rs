@@ -1,10 +1,10 @@
 //! Fetches an issuer's OIDC discovery document, then its keys.
 
 use super::JwksSource;
-use sealane_core::state::IssuerKey;
 use sealane_runtime::egress::{Egress, EgressTarget, ForwardProxy, ProxyUrlError};
 use sealane_runtime::https::{self, HttpsError};
-use sealane_trust::oidc::{self, DiscoveryError, JwksError, MAX_DOCUMENT};
+use sealane_trust::jws::{KeySet, KeySetError};
+use sealane_trust::oidc::{self, DiscoveryError, MAX_DOCUMENT};
 use sealane_trust::{CertificateDer, rustls, tls};
 use std::time::Duration;
 
@@ -12,8 +12,6 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for fetching one document.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// The path of the OIDC discovery document.
-const OIDC_DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// An error fetching an issuer's signing keys.
 #[derive(Debug, thiserror::Error)]
@@ -43,18 +41,18 @@ pub(super) enum JwksFetchError {
     Discovery(#[from] DiscoveryError),
     /// The JWKS is unusable.
     #[error(transparent)]
-    Jwks(#[from] JwksError),
+    Jwks(#[from] KeySetError),
 }
 
-pub(super) async fn keys(source: &JwksSource) -> Result<Vec<IssuerKey>, JwksFetchError> {
+pub(super) async fn keys(source: &JwksSource) -> Result<KeySet, JwksFetchError> {
     // An issuer may be anywhere on the Internet, and so behind a forward proxy.
     let egress = Egress::from_env();
     let client = client(source, egress.clone()).await?;
-    let url = format!("{}{OIDC_DISCOVERY_PATH}", source.url.trim_end_matches('/'));
+    let url = oidc::discovery_url(&source.url);
     check_proxy(&egress, source, &url)?;
     let keys = oidc::jwks_uri(&get(&client, url).await?, &source.url)?;
     check_proxy(&egress, source, &keys)?;
-    Ok(oidc::keys(&get(&client, keys).await?)?)
+    Ok(KeySet::parse(&get(&client, keys).await?)?)
 }
 
 /// Rejects a forward proxy setting that is unusable, and an `https://` forward proxy for an OIDC issuer that has its own CA.

@@ -1,13 +1,17 @@
 use super::*;
-use sealane_core::state::SignatureAlgorithm;
+use sealane_core::state::{IssuerKey, SignatureAlgorithm};
+use sealane_trust::jws::SignedToken;
 
 fn keys(kid: &str) -> IssuerKeySet {
     let key = IssuerKey { kid: Some(kid.to_owned()), algorithm: SignatureAlgorithm::Es256, key: vec![4; 65] };
-    Arc::new(vec![key])
+    Arc::new(KeySet::of_stored(&[key]))
 }
 
-fn has(kid: &'static str) -> impl Fn(&[IssuerKey]) -> bool {
-    move |keys| keys.iter().any(|key| key.kid.as_deref() == Some(kid))
+fn has(kid: &'static str) -> impl Fn(&KeySet) -> bool {
+    let header =
+        data_encoding::BASE64URL_NOPAD.encode(format!(r#"{{"alg": "ES256", "kid": "{kid}"}}"#).as_bytes());
+    let token = SignedToken::parse(&format!("{header}.e30.AAAA")).unwrap();
+    move |keys| token.has_candidate_key(keys)
 }
 
 fn action_name(step: &JwksCacheAction) -> &'static str {

@@ -4,10 +4,11 @@ use super::{EnrollService, READ_INDEX_TIMEOUT, invalid};
 use crate::identity::jwks::JwksSource;
 use sealane_core::command::IssuerTokenProof;
 use sealane_core::name::ClusterName;
-use sealane_core::state::{Admission, IssuerKey, TokenIssuer};
+use sealane_core::state::{Admission, TokenIssuer};
 use sealane_diagnostics::problem::{RefusalReason, RefusedClient};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
+use sealane_trust::jws::KeySet;
 use sealane_trust::oidc::{ExpectedClaims, JwtError, UnverifiedJwt};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -43,17 +44,15 @@ impl EnrollService {
                 self.serving.summaries.record_refusal(client, RefusalReason::UnverifiedToken, message);
             }
         };
-        let fetched;
-        let keys: &[IssuerKey] = match &admission.issuer {
-            TokenIssuer::Keys { keys, .. } => keys,
+        let keys = match &admission.issuer {
+            TokenIssuer::Keys { keys, .. } => KeySet::of_stored(keys).into(),
             TokenIssuer::Discovery { url, authorities } => {
                 let source = JwksSource { url: url.to_string(), authorities: authorities.clone() };
                 let issuers = &self.serving.issuers;
                 let found = issuers.keys(&source, |keys| token.has_candidate_key(keys)).await;
-                fetched = found
+                found
                     .inspect_err(|_| record("the keys of its issuer cannot be fetched"))
-                    .map_err(|e| Status::unavailable(e.to_string()))?;
-                &fetched
+                    .map_err(|e| Status::unavailable(e.to_string()))?
             }
         };
         let audience = self.serving.federation.to_string();
@@ -64,7 +63,7 @@ impl EnrollService {
             now: self.serving.writer.clock().now(),
         };
         let claims = token
-            .verify(keys, &expected)
+            .verify(&keys, &expected)
             .inspect_err(|_| record("its token is not valid for the added cluster"))
             .map_err(refuse)?;
         let (admission, expires) = (admission.put, claims.expires);

@@ -57,6 +57,8 @@ kinds! {
     InvalidRule = "invalid-rule",
     /// The parent or its port does not exist or does not fit, or the object exceeds a limit.
     NotAccepted = "not-accepted",
+    /// A setting may let a client pass for another one.
+    UnsafeTrust = "unsafe-trust",
     /// Another object is used instead.
     Conflicted = "conflicted",
     /// Other routes take all traffic of every rule of this route.

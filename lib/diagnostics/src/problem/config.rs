@@ -184,6 +184,7 @@ impl MergedFinding<'_> {
             FindingKind::ProtocolMismatch => {
                 format!("set the appProtocol of the Service's port, or correct {field}")
             }
+            FindingKind::UnsafeTrust => format!("edit {field} as the message says"),
             FindingKind::Outdated => "upgrade the components that the message names".to_owned(),
             FindingKind::UnknownCluster => format!("correct {field}; `sealane clusters` lists the names"),
             FindingKind::Unused => {

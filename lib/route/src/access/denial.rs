@@ -41,12 +41,13 @@ pub enum DenialCause {
 }
 
 /// The names of the causes in a proxy's reports.
-const CODES: [(DenialCause, &str); 19] = [
+const CODES: [(DenialCause, &str); 20] = [
     (DenialCause::NoRule, "no_rule"),
     (DenialCause::DenyRule, "deny_rule"),
     (DenialCause::InvalidPolicy, "invalid_policy"),
     (DenialCause::NotHttp, "not_http"),
     (DenialCause::Token(TokenError::Missing), "token_missing"),
+    (DenialCause::Token(TokenError::Ambiguous), "token_ambiguous"),
     (DenialCause::Token(TokenError::TooLarge), "token_too_large"),
     (DenialCause::Token(TokenError::Malformed), "token_malformed"),
     (DenialCause::Token(TokenError::Algorithm), "token_algorithm"),

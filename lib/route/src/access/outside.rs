@@ -56,7 +56,8 @@ mod tests {
         let table = table_of(&[policy("shop/edge", PolicyMode::Enforce, vec![rule.clone()])]);
         let client = OutsideClient { address: address.parse().ok(), host: host.to_owned() };
         let rules = table.outside_request_rules(&client, 443).unwrap();
-        let request = rules.decide(b"GET", b"/admin", |_| Err(TokenError::Missing));
+        let request = rules
+            .decide(&crate::matches::DescribedRequest::new("GET", "/admin"), |_| Err(TokenError::Missing));
         [request, rules.decide_preflight(), table.decide_outside_connection(&client, 443)]
             .map(|decision| decision.denied.first().map_or("", |denial| denial.cause.code()))
     }

@@ -61,7 +61,9 @@ impl AccessPolicy {
 
 impl AccessRule {
     fn allows_all_requests(&self) -> bool {
-        self.methods.is_empty() && (self.paths.is_empty() || self.paths.iter().any(PathPattern::matches_all))
+        self.methods.is_empty()
+            && self.headers.is_empty()
+            && (self.paths.is_empty() || self.paths.iter().any(PathPattern::matches_all))
     }
 
     /// For a rule without an authorizer: whether it needs no token, or accepts the tokens of `other` with fewer checks.
@@ -73,10 +75,11 @@ impl AccessRule {
             .is_some_and(|token| own.covers(token) && (other.authorizer.is_some() || !token.covers(own)))
     }
 
-    /// Whether this rule matches every method and path of `other`.
+    /// Whether this rule matches every method, path and header of `other`.
     #[must_use]
     pub fn covers_requests(&self, other: &AccessRule) -> bool {
         covers(&self.methods, &other.methods, String::eq)
+            && self.headers.iter().all(|condition| other.headers.contains(condition))
             && (self.paths.iter().any(PathPattern::matches_all)
                 || covers(&self.paths, &other.paths, PathPattern::covers))
     }
@@ -85,7 +88,7 @@ impl AccessRule {
     #[must_use]
     pub fn shares_requests(&self, other: &AccessRule) -> bool {
         intersect(&self.methods, &other.methods)
-            && intersect_by(&self.paths, &other.paths, |one, other| one.covers(other) || other.covers(one))
+            && intersect_by(&self.paths, &other.paths, PathPattern::may_overlap)
     }
 
     fn item_count(&self) -> usize {

@@ -3,7 +3,7 @@
 use super::{
     AccessDecision, AccessTable, CallerIdentity, Denial, OutsideClient, PolicyMode, RequestRules, TokenError,
 };
-use crate::matches::{DescribedRequest, RouteRequest};
+use crate::matches::DescribedRequest;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeSet;
 
@@ -81,12 +81,12 @@ impl RequestRules {
         request: &DescribedRequest,
         mut found: BTreeSet<AccessRestriction>,
     ) -> BTreeSet<AccessRestriction> {
-        let with_token = self.decide(request.method(), request.path(), |_| Ok(()));
+        let with_token = self.decide(request, |_| Ok(()));
         if !with_token.denied.is_empty() {
             return with_token.denied.into_iter().map(AccessRestriction::Denied).collect();
         }
         let mut issuers = BTreeSet::new();
-        let without = self.decide(request.method(), request.path(), |rule| {
+        let without = self.decide(request, |rule| {
             issuers.insert(rule.issuer.clone());
             Err(TokenError::Missing)
         });
@@ -114,12 +114,7 @@ mod tests {
 
     #[test]
     fn prediction_tells_denials_from_conditions() {
-        let token = TokenRule {
-            issuer: "login".into(),
-            audiences: Vec::new(),
-            claims: [].into(),
-            key_set: String::new(),
-        };
+        let token = TokenRule { issuer: "login".into(), ..TokenRule::default() };
         let rule = |method: &str| AccessRule {
             clusters: vec!["east".into()],
             methods: vec![method.into()],
@@ -143,6 +138,7 @@ mod tests {
                 name: "shop/api".into(),
                 mode,
                 rules: rules.clone(),
+                route: None,
             }]);
             let request = method.map(|method| DescribedRequest {
                 method: method.into(),

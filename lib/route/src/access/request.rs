@@ -4,10 +4,12 @@
 
 use super::authorizer::Authorizer;
 use super::denial::{Denial, DenialCause};
-use super::path::{NameMask, RequestPath};
+use super::request_path::{NameMask, RequestPath};
 use super::rule::{AccessRule, Caller, CallerIdentity, OutsideClient};
 use super::table::{AccessTable, PolicyMode, RuleIndex};
 use super::token::{TokenError, TokenRule};
+use crate::matches::RouteRequest;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The rules for one caller's requests to one port.
@@ -22,6 +24,10 @@ pub struct RequestRules {
     allow_mode: Option<PolicyMode>,
     /// The first one that matches decides.
     allows: SelectedRules,
+    /// Whether a rule's token may come from an authorizer.
+    reads_authorizer_tokens: bool,
+    /// The enforced token rules that set headers.
+    header_tokens: Vec<Arc<TokenRule>>,
 }
 
 #[derive(Debug)]
@@ -98,7 +104,16 @@ impl AccessTable {
             Some(authorizer) => (Some((authorizer.policy_created, &self.policy(*index).name)), false),
         });
         let checks_port = checks_all || self.allow_rules().any(|(_, rule)| rule.checks_requests(port));
+        let on_port = self.enforced_rules().filter(|rule| rule.has_port(port));
+        let tokens = on_port.flat_map(AccessRule::with_exceptions).filter_map(|rule| rule.token.as_ref());
+        let tokens = BTreeSet::from_iter(tokens);
         RequestRules {
+            reads_authorizer_tokens: tokens.iter().any(|token| token.source.is_from_authorizer),
+            header_tokens: tokens
+                .into_iter()
+                .filter(|token| token.header_names().next().is_some())
+                .cloned()
+                .collect(),
             table: self.clone(),
             caller: caller.identity.cloned(),
             outside: caller.outside.cloned(),
@@ -146,20 +161,75 @@ impl RequestRules {
         decision
     }
 
-    /// Decides about a request. `path` has no query. `check_token` is called only for rules that match otherwise.
+    /// The enforced token rules that set headers. Each does so for every admitted request that has its token.
+    #[must_use]
+    pub fn header_tokens(&self) -> &[Arc<TokenRule>] {
+        &self.header_tokens
+    }
+
+    /// The names of the headers that the rules have conditions on.
+    pub fn header_names(&self) -> impl Iterator<Item = &str> {
+        let rules =
+            self.denies.indexes.iter().chain(&self.allows.indexes).map(|index| self.table.rule(*index));
+        rules
+            .flat_map(AccessRule::with_exceptions)
+            .flat_map(|rule| &rule.headers)
+            .map(|header| header.name.as_str())
+    }
+
+    /// Whether a request that an authorizer has admitted still needs [`Self::decide_after_authorizers`].
+    #[must_use]
+    pub fn reads_authorizer_tokens(&self) -> bool {
+        self.reads_authorizer_tokens
+    }
+
+    /// Decides about a request. `check_token` is called only for rules that match otherwise.
+    ///
+    /// If a request lacks only a token that its authorizer may supply, the decision is to ask that authorizer.
     pub fn decide(
         &self,
-        method: &[u8],
-        path: &[u8],
+        request: &impl RouteRequest,
         mut check_token: impl FnMut(&TokenRule) -> Result<(), TokenError>,
     ) -> RequestDecision {
-        let (path, mut decision) = (RequestPath::new(path), RequestDecision::default());
+        let decision = self.decide_among(request, |_| true, &mut check_token);
+        if decision.denied.is_empty() || !self.reads_authorizer_tokens {
+            return decision;
+        }
+        let assume_supplied =
+            |token: &TokenRule| if token.source.is_from_authorizer { Ok(()) } else { check_token(token) };
+        let provisional = self.decide_among(request, |rule| rule.authorizer.is_some(), assume_supplied);
+        let is_enforced =
+            provisional.authorizer.as_ref().is_some_and(|call| call.mode == PolicyMode::Enforce);
+        if is_enforced { provisional } else { decision }
+    }
+
+    /// The final decision about a request that these authorizers have admitted. No other is asked.
+    pub fn decide_after_authorizers(
+        &self,
+        asked: &[Arc<Authorizer>],
+        request: &impl RouteRequest,
+        check_token: impl FnMut(&TokenRule) -> Result<(), TokenError>,
+    ) -> RequestDecision {
+        let is_answered = |rule: &AccessRule| {
+            rule.authorizer.as_ref().is_none_or(|own| asked.iter().any(|asked| asked.is_same_check(own)))
+        };
+        RequestDecision { authorizer: None, ..self.decide_among(request, is_answered, check_token) }
+    }
+
+    /// Applies all deny rules, and the usable allow rules.
+    fn decide_among(
+        &self,
+        request: &impl RouteRequest,
+        is_usable: impl Fn(&AccessRule) -> bool,
+        mut check_token: impl FnMut(&TokenRule) -> Result<(), TokenError>,
+    ) -> RequestDecision {
+        let (path, mut decision) = (RequestPath::new(request.path()), RequestDecision::default());
         for (index, rule) in
-            self.candidates(&self.denies, &path).filter(|(_, rule)| rule.denies_request(method, &path))
+            self.candidates(&self.denies, &path).filter(|(_, rule)| rule.denies_request(request, &path))
         {
             let exceptions =
                 rule.exceptions().iter().map(|exception| ((), exception)).filter(|(_, exception)| {
-                    exception.allows(self.caller(), self.port) && exception.allows_request(method, &path)
+                    exception.allows(self.caller(), self.port) && exception.allows_request(request, &path)
                 });
             if let Err(closest) = first_with_valid_token(exceptions, &mut check_token) {
                 let cause = closest.map_or(DenialCause::DenyRule, |(_, error)| DenialCause::Token(error));
@@ -169,8 +239,9 @@ impl RequestRules {
         // The first denial is the response. A deny that no token can lift comes before one that asks for a login.
         decision.denied.sort_by_key(|denial| denial.cause);
         let Some(mode) = self.allow_mode.filter(|_| decision.denied.is_empty()) else { return decision };
-        let matching =
-            self.candidates(&self.allows, &path).filter(|(_, rule)| rule.allows_request(method, &path));
+        let matching = self
+            .candidates(&self.allows, &path)
+            .filter(|(_, rule)| is_usable(rule) && rule.allows_request(request, &path));
         match first_with_valid_token(matching, &mut check_token) {
             Ok(index) => {
                 let call = |authorizer| AuthorizerCall { authorizer, mode, table: self.table.clone(), index };
@@ -204,6 +275,9 @@ fn first_with_valid_token<'a, K>(
     let mut closest = None;
     for (key, rule) in rules {
         let Some(Err(error)) = rule.token.as_deref().map(&mut check_token) else { return Ok(key) };
+        if error == TokenError::Missing && rule.token.as_ref().is_some_and(|token| token.is_optional) {
+            return Ok(key);
+        }
         if closest.as_ref().is_none_or(|(_, before)| error > *before) {
             closest = Some((key, error));
         }

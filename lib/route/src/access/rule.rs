@@ -4,9 +4,12 @@
 //! its trust domain, and a plaintext caller only a rule that names no caller. A deny rule matches whenever there is a doubt.
 
 use super::authorizer::Authorizer;
-use super::path::{NameMask, PathPattern, RequestPath};
+use super::header::HeaderMatch;
+use super::path::PathPattern;
+use super::request_path::{NameMask, RequestPath};
 use super::token::TokenRule;
 use crate::hostname::HostPattern;
+use crate::matches::RouteRequest;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
@@ -37,6 +40,8 @@ pub struct AccessRule {
     pub methods: Vec<String>,
     /// The paths that the rule matches.
     pub paths: Vec<PathPattern>,
+    /// The conditions on headers. All must hold.
+    pub headers: Vec<HeaderMatch>,
     /// The token that a request needs. Only allow rules and exceptions have one.
     pub token: Option<Arc<TokenRule>>,
     /// The service that decides about a matching request. Only allow rules have one.
@@ -155,7 +160,11 @@ impl AccessRule {
 
     /// The tokens that the rule and its exceptions name.
     pub fn tokens(&self) -> impl Iterator<Item = &TokenRule> {
-        std::iter::once(self).chain(self.exceptions()).filter_map(|rule| rule.token.as_deref())
+        self.with_exceptions().filter_map(|rule| rule.token.as_deref())
+    }
+
+    pub(super) fn with_exceptions(&self) -> impl Iterator<Item = &AccessRule> {
+        std::iter::once(self).chain(self.exceptions())
     }
 
     /// Whether a deny rule applies to a caller's connection, or may apply to its requests.
@@ -178,11 +187,12 @@ impl AccessRule {
                 .any(|exception| !exception.is_http() && exception.allows(caller, port))
     }
 
-    pub(super) fn denies_request(&self, method: &[u8], path: &RequestPath<'_>) -> bool {
-        let is = |name: &str| method.eq_ignore_ascii_case(name.as_bytes());
+    pub(super) fn denies_request(&self, request: &impl RouteRequest, path: &RequestPath<'_>) -> bool {
+        let is = |name: &str| request.method().eq_ignore_ascii_case(name.as_bytes());
         // Servers run the handler of GET for HEAD too, and for the CONNECT of a WebSocket over HTTP/2.
         matches_any(&self.methods, |own| is(own) || own == "GET" && (is("HEAD") || is("CONNECT")))
             && matches_any(&self.paths, |pattern| pattern.may_match(path))
+            && self.headers.iter().all(|condition| condition.may_match(request))
     }
 
     pub(super) fn allows<'a>(&self, caller: impl Into<Caller<'a>>, port: u16) -> bool {
@@ -207,9 +217,10 @@ impl AccessRule {
             && matches_any(&self.hosts, |pattern| client.is_some_and(|client| pattern.matches(&client.host)))
     }
 
-    pub(super) fn allows_request(&self, method: &[u8], path: &RequestPath<'_>) -> bool {
-        matches_any(&self.methods, |own| own.as_bytes() == method)
+    pub(super) fn allows_request(&self, request: &impl RouteRequest, path: &RequestPath<'_>) -> bool {
+        matches_any(&self.methods, |own| own.as_bytes() == request.method())
             && matches_any(&self.paths, |pattern| pattern.surely_matches(path))
+            && self.headers.iter().all(|condition| condition.surely_matches(request))
     }
 
     /// The segments that all of the rule's paths have.
@@ -233,11 +244,12 @@ impl AccessRule {
         !(self.identities.is_empty() && self.clusters.is_empty() && self.namespaces.is_empty())
     }
 
-    /// Whether the rule depends on requests: it, or an exception, names methods, paths, a token or an authorizer.
+    /// Whether the rule depends on requests: it, or an exception, names methods, paths, headers, a token or an authorizer.
     #[must_use]
     pub fn is_http(&self) -> bool {
         !self.methods.is_empty()
             || !self.paths.is_empty()
+            || !self.headers.is_empty()
             || self.checks_credentials()
             || self.exceptions().iter().any(AccessRule::is_http)
     }

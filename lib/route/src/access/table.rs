@@ -8,6 +8,7 @@ use super::authorizer::Authorizer;
 use super::denial::{Denial, DenialCause};
 use super::request::RequestDecision;
 use super::rule::{AccessRule, Caller, CallerIdentity};
+use crate::kind::ObjectKind;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -29,9 +30,29 @@ pub struct AccessPolicy {
     pub mode: PolicyMode,
     /// The allow and deny rules, in the order of `spec.rules`. A policy without rules matches no caller.
     pub rules: Vec<AccessRule>,
+    /// In a Gateway's table: the route that the policy is limited to.
+    pub route: Option<RouteScope>,
+}
+
+/// The requests to a Gateway that a policy for a route applies to. Policies combine only if their scopes are equal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RouteScope {
+    /// The route's namespace/name.
+    pub route: String,
+    /// The route's kind.
+    pub kind: ObjectKind,
+    /// The position in the route's `spec.rules`; `None` for all rules.
+    pub rule: Option<usize>,
+    /// The part of the route that the policy names; empty for the whole route.
+    pub section: String,
 }
 
 impl AccessPolicy {
+    /// A policy for pods, an exit or a whole Gateway.
+    pub fn new(name: impl ToString, mode: PolicyMode, rules: Vec<AccessRule>) -> Self {
+        AccessPolicy { name: name.to_string(), mode, rules, route: None }
+    }
+
     /// Whether the policy refuses the callers that no allow rule matches. A policy with only deny rules does not.
     #[must_use]
     pub fn is_allowlist(&self) -> bool {
@@ -202,6 +223,12 @@ impl AccessTable {
         let checking =
             self.deny_rules().chain(self.allow_rules()).filter(|(_, rule)| rule.checks_requests(port));
         checking.map(|(index, _)| self.policy(index).mode).min()
+    }
+
+    /// The allow and deny rules of the enforced policies.
+    pub fn enforced_rules(&self) -> impl Iterator<Item = &AccessRule> {
+        let enforced = self.policies().iter().filter(|policy| policy.mode == PolicyMode::Enforce);
+        enforced.flat_map(|policy| &policy.rules)
     }
 
     /// The authorizers that some caller's requests to a port may need. Their mode is [`AccessTable::allow_mode`].

@@ -1,5 +1,6 @@
 //! What a rule requires of a JSON Web Token (JWT). The crate `sealane-jwt` checks its signature and its lifetime.
 
+use super::token_source::TokenSource;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -16,10 +17,20 @@ pub struct TokenRule {
     pub issuer: String,
     /// `aud` must have one of these values.
     pub audiences: Vec<String>,
+    /// Whether `aud` is not checked.
+    pub accepts_any_audience: bool,
     /// Each claim must have one of its values. Dots in a name lead into nested objects.
     pub claims: BTreeMap<String, Vec<String>>,
     /// The ID of the issuer's keys. The agent derives it from the policy's namespace and the source of the keys.
     pub key_set: String,
+    /// Whether a request without a token satisfies the rule too. One with an invalid token does not.
+    pub is_optional: bool,
+    /// Where a request has the token.
+    pub source: TokenSource,
+    /// The request headers that get a claim's value: the claims' names, by the headers' names in lower case.
+    pub claim_headers: BTreeMap<String, String>,
+    /// The request header that gets the whole payload, in base64url.
+    pub payload_header: Option<String>,
 }
 
 /// Why a token does not satisfy a rule. A later variant has passed more checks, so of several rules' errors the last is reported.
@@ -28,6 +39,8 @@ pub struct TokenRule {
 pub enum TokenError {
     #[error("the request has no bearer token")]
     Missing,
+    #[error("the request has several different tokens")]
+    Ambiguous,
     #[error("the token is too large")]
     TooLarge,
     #[error("the token is not a signed JWT")]
@@ -59,7 +72,10 @@ impl TokenRule {
     pub(super) fn covers(&self, other: &TokenRule) -> bool {
         let includes = |wide: &[String], narrow: &[String]| narrow.iter().all(|value| wide.contains(value));
         self.issuer == other.issuer
-            && includes(&self.audiences, &other.audiences)
+            && self.source == other.source
+            && self.is_optional >= other.is_optional
+            && (self.accepts_any_audience
+                || !other.accepts_any_audience && includes(&self.audiences, &other.audiences))
             && self
                 .claims
                 .iter()
@@ -73,12 +89,34 @@ impl TokenRule {
             .filter(|name| self.claims.get(*name).into_iter().flatten().any(|value| value.contains(' ')))
     }
 
+    /// The names of the request headers that a valid token sets.
+    pub fn header_names(&self) -> impl Iterator<Item = &String> {
+        self.claim_headers.keys().chain(&self.payload_header)
+    }
+
+    /// The headers for the claims of a verified token. A list is joined with commas. An object, and a text with a control
+    /// character, set no header.
+    pub fn claim_header_values(&self, claims: &Claims) -> impl Iterator<Item = (&str, String)> {
+        let scalar = |value: &Value| match value {
+            Value::String(text) => Some(text.clone()),
+            Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+            Value::Null | Value::Array(_) | Value::Object(_) => None,
+        };
+        self.claim_headers.iter().filter_map(move |(header, claim)| {
+            let text = match find_claim(claims, claim)? {
+                Value::Array(members) => Vec::from_iter(members.iter().filter_map(scalar)).join(","),
+                value => scalar(value)?,
+            };
+            (!text.contains(char::is_control)).then_some((header.as_str(), text))
+        })
+    }
+
     /// Checks the audience and the rule's other claims.
     ///
     /// # Errors
     /// Fails if one has none of the required values.
     pub fn check_claims(&self, claims: &Claims) -> Result<(), TokenError> {
-        if !has_claim(claims, "aud", &self.audiences) {
+        if !self.accepts_any_audience && !has_claim(claims, "aud", &self.audiences) {
             return Err(TokenError::Audience);
         }
         let has_all = self.claims.iter().all(|(name, values)| has_claim(claims, name, values));

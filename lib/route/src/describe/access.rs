@@ -37,6 +37,7 @@ fn conditions(rule: &AccessRule) -> String {
         labelled("on port", &rule.ports),
         labelled("for the method", &rule.methods),
         labelled("at the path", &rule.paths),
+        labelled("with a condition on the header", rule.headers.iter().map(|header| &header.name)),
         labelled("with a token of", token.map(|token| redact_urls(token.issuer.clone()))),
         labelled("and a matching claim", token.iter().flat_map(|token| token.claims.keys())),
         rule.authorizer.as_ref().map(|authorizer| {

@@ -16,6 +16,9 @@ pub(super) fn settings(spec: &TrafficPolicySpec) -> Vec<String> {
         circuit_breaker,
         rate_limit,
         faults,
+        max_body_bytes,
+        buffer_body_bytes,
+        compression,
     } = spec;
     let lines = [
         labelled("clusters:", [cluster_order(clusters)]),
@@ -27,6 +30,13 @@ pub(super) fn settings(spec: &TrafficPolicySpec) -> Vec<String> {
         labelled("circuit breaker:", circuit_breaker.iter().flat_map(breaker_limits).flatten()),
         labelled("rate limit of each pod:", rate_limit.iter().flat_map(rates).flatten()),
         labelled("injected faults:", faults.iter().flat_map(injections).flatten()),
+        max_body_bytes.map(|bytes| format!("request bodies of at most {bytes} bytes")),
+        buffer_body_bytes
+            .map(|bytes| format!("request bodies without a length are buffered, up to {bytes} bytes")),
+        labelled(
+            "compression:",
+            compression.iter().flat_map(|it| &it.algorithms).map(|coding| coding.as_str()),
+        ),
     ];
     lines.into_iter().flatten().collect()
 }

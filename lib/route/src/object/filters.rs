@@ -1,7 +1,7 @@
 //! Parses and checks filters. Every text that reaches a message is checked here, so a route cannot forge framing or lines.
 
 use super::rules::{RawBackend, backend_ref};
-use super::{BackendRef, ObjectKey, read};
+use super::{BackendRef, ObjectKey, external_auth, read};
 use crate::filter::{Cors, Filters, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, split_origin};
 use crate::kind::ObjectKind;
 use crate::limits::MAX_MIRRORS;
@@ -59,6 +59,16 @@ pub(super) fn parse(
             ("RequestRedirect", ObjectKind::HttpRoute) => "requestRedirect",
             ("URLRewrite", ObjectKind::HttpRoute) => "urlRewrite",
             ("CORS", ObjectKind::HttpRoute) => "cors",
+            ("ExternalAuth", ObjectKind::HttpRoute) => {
+                // An invalid filter must not drop its rule, whose requests could then match an unprotected one.
+                filters.needs_authorizer = true;
+                let parsed = external_auth::parse(filter, &field, key).and_then(|authorizer| {
+                    let is_first = filters.external_auth.replace(Box::new(authorizer)).is_none();
+                    ensure(is_first, &field, "ExternalAuth may appear only once")
+                });
+                filters.error = parsed.err().map(|error| error.to_string()).or(filters.error);
+                continue;
+            }
             _ => {
                 filters.error = Some(format!("{field}.type: the filter {kind:?} is not supported"));
                 continue;

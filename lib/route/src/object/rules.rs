@@ -1,6 +1,7 @@
 //! Parses one rule of a route. An unknown field drops the rule: ignoring a misspelt condition would widen the match.
 
 use super::filters::{self, check_path};
+use super::session_persistence::RawSessionPersistence;
 use super::{BackendRef, ObjectKey, read, target};
 use crate::filter::{Filters, PathModifier};
 use crate::kind::ObjectKind;
@@ -24,6 +25,7 @@ struct RawRule {
     backend_refs: Vec<RawBackend>,
     timeouts: Timeouts,
     retry: Option<Retry>,
+    session_persistence: Option<RawSessionPersistence>,
 }
 
 #[derive(Deserialize)]
@@ -101,7 +103,7 @@ pub(super) fn parse(written: &Value, index: usize, key: &ObjectKey) -> Result<Ru
     let unsupported: &[&str] = match key.kind {
         ObjectKind::HttpRoute => &[],
         ObjectKind::GrpcRoute => &["timeouts", "retry"],
-        _ => &["timeouts", "retry", "matches", "filters"],
+        _ => &["timeouts", "retry", "matches", "filters", "sessionPersistence"],
     };
     if let Some(name) = unsupported.iter().find(|name| written.get(name).is_some()) {
         return Err(SpecError::new(
@@ -128,6 +130,12 @@ pub(super) fn parse(written: &Value, index: usize, key: &ObjectKey) -> Result<Ru
         backends: backends.collect::<Result<_, _>>()?,
         timeouts: raw.timeouts,
         retry: raw.retry,
+        session_persistence: raw
+            .session_persistence
+            .map(|raw| raw.parse(&field, key))
+            .transpose()?
+            .map(Box::new),
+        policies: Vec::new(),
     };
     check(&rule, &field)?;
     Ok(rule)
@@ -249,4 +257,17 @@ fn grpc_match(written: &Value, field: &str) -> Result<RequestMatch, SpecError> {
         headers: named_matches(headers, &format!("{field}.headers"), str::to_ascii_lowercase)?,
         ..RequestMatch::default()
     })
+}
+
+/// What stays of an invalid rule with an `ExternalAuth` filter: it refuses its requests, which could otherwise match an open rule.
+pub(super) fn closed_remainder(
+    written: &Value,
+    index: usize,
+    key: &ObjectKey,
+    error: &SpecError,
+) -> Option<Rule<BackendRef>> {
+    written["filters"].as_array()?.iter().find(|filter| filter["type"] == "ExternalAuth")?;
+    let mut rule = parse(&serde_json::json!({"matches": written["matches"].as_array()?}), index, key).ok()?;
+    (rule.filters.error, rule.filters.needs_authorizer) = (Some(error.to_string()), true);
+    Some(rule)
 }

@@ -66,6 +66,8 @@ pub(super) static SPEC: Schema = Object(&[
     ("parentRefs targetRef", &REFERENCE),
     ("hostnames useDefaultGateways spillBelowHealthyPercent failoverOnErrors mode mtls strict", &Public),
     ("rules", &RULE),
+    ("maxBodyBytes bufferBodyBytes", &Public),
+    ("compression", &Object(&[("algorithms minBytes contentTypes", &Public)])),
     ("clusters", &Object(&[("name region priority weight", &Public)])),
     ("affinity", &AFFINITY),
     ("retries", &Object(&[("budgetPercent minPerSecond grpcCodes grpcAttempts", &Public)])),
@@ -81,7 +83,10 @@ static LABEL_EXPRESSION: Schema = Object(&[("key operator values", &Public)]);
 static AFFINITY: Schema = Object(&[
     ("cookie header", &HeaderName),
     ("clientAddress", &Public),
-    ("sessionCookie", &Object(&[("name", &HeaderName), ("maxAgeSeconds secure", &Public)])),
+    (
+        "sessionCookie",
+        &Object(&[("name", &HeaderName), ("maxAgeSeconds secure path domain sameSite", &Public)]),
+    ),
 ]);
 
 static REFERENCE: Schema =
@@ -97,8 +102,16 @@ static RULE: Schema = Object(&[
     ("timeouts", &Object(&[("request backendRequest", &Public)])),
     ("retry", &Object(&[("codes attempts backoff", &Public)])),
     ("http deny except exceptAny", &RULE),
+    ("sessionPersistence", &SESSION_PERSISTENCE),
+    ("headers", &Sensitive(&[("name", &HeaderName), ("values notValues", &Secret)])),
     ("token", &TOKEN),
     ("authorizer", &AUTHORIZER),
+]);
+
+static SESSION_PERSISTENCE: Schema = Object(&[
+    ("sessionName", &HeaderName),
+    ("type absoluteTimeout idleTimeout", &Public),
+    ("cookieConfig cookie header", &Object(&[("name", &HeaderName), ("lifetimeType path", &Public)])),
 ]);
 
 static MATCH: Schema = Object(&[
@@ -122,6 +135,14 @@ static FILTER: Schema = Object(&[
     ("requestMirror", &Object(&[("backendRef", &REFERENCE), ("percent", &Public), ("fraction", &FRACTION)])),
     ("cors", &CORS),
     ("extensionRef", &REFERENCE),
+    ("externalAuth", &EXTERNAL_AUTH),
+]);
+
+static EXTERNAL_AUTH: Schema = Object(&[
+    ("protocol", &Public),
+    ("backendRef", &REFERENCE),
+    ("grpc http", &Object(&[("path", &Public), ("allowedHeaders allowedResponseHeaders", &HeaderName)])),
+    ("forwardBody", &Object(&[("maxSize", &Public)])),
 ]);
 
 static NEW_PATH: Schema = Object(&[("type replaceFullPath replacePrefixMatch", &Public)]);
@@ -133,12 +154,15 @@ static CORS: Schema = Object(&[
 ]);
 
 static TOKEN: Schema = Sensitive(&[
-    ("issuer audiences jwksUri", &Public),
+    ("issuer audiences anyAudience optional jwksUri clusterKeys allowPlaintextJwks fromAuthorizer", &Public),
+    ("from", &Object(&[("header cookie queryParameter", &HeaderName), ("prefix", &Secret)])),
+    ("claimHeaders", &Map(&Public)),
+    ("payloadHeader", &HeaderName),
     ("claims", &Map(&Secret)),
     ("jwks caBundle", &Secret),
 ]);
 
 static AUTHORIZER: Schema = Object(&[
-    ("service namespace kind port protocol timeout pathPrefix", &Public),
-    ("requestHeaders responseHeaders", &HeaderName),
+    ("service namespace kind port protocol timeout pathPrefix path admitStatuses", &Public),
+    ("requestHeaders responseHeaders clientHeaders", &HeaderName),
 ]);

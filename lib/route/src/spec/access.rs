@@ -6,7 +6,7 @@
 use super::field_path::FieldPath;
 use super::reader::{JsonObject, PartialSpec, read, read_partial};
 use super::values::{List, Port, ValueError};
-use crate::access::{AuthorizerProtocol, PolicyMode};
+use crate::access::{AuthorizerKind, AuthorizerProtocol, PolicyMode};
 use crate::validation::SpecError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 
 /// The most entries of `exceptAny`.
 const MAX_EXCEPTIONS: usize = 16;
+/// The most conditions on headers in a rule, and the most places of a token.
+const MAX_HEADERS: usize = 16;
 
 /// The fields of a rule that decide about a connection.
 pub const CONNECTION_FIELDS: &[&str] =
@@ -21,7 +23,7 @@ pub const CONNECTION_FIELDS: &[&str] =
 /// The fields of a rule that only a Gateway's policy may have.
 pub const GATEWAY_CLIENT_FIELDS: &[&str] = &["hosts", "addresses"];
 /// The fields of a rule that match a request.
-pub const REQUEST_FIELDS: &[&str] = &["methods", "paths"];
+pub const REQUEST_FIELDS: &[&str] = &["methods", "paths", "headers"];
 /// The fields of a rule that check a request's credentials.
 pub const CREDENTIAL_FIELDS: &[&str] = &["token", "authorizer"];
 const EXCEPTION_FIELDS: &[&str] = &["except", "exceptAny"];
@@ -40,7 +42,7 @@ const CREDENTIALS_IN_DENY_ERROR: &str =
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct AccessPolicySpec<Rule = AccessRuleSpec> {
-    /// The Gateway or the exit that the policy protects, instead of pods.
+    /// The Gateway, the route or the exit that the policy protects, instead of pods.
     pub target_ref: Option<TargetRef>,
     /// A Kubernetes label selector.
     pub pod_selector: Option<Value>,
@@ -63,15 +65,16 @@ pub enum PodMtlsMode {
     Strict,
 }
 
-/// A reference to a Gateway or a ForeignService.
+/// A reference to a Gateway, a route or a ForeignService.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[allow(missing_docs, reason = "the fields of every Kubernetes reference")]
 pub struct TargetRef {
     pub group: Option<String>,
     pub kind: Option<String>,
     pub name: Option<String>,
     pub namespace: Option<String>,
+    pub section_name: Option<String>,
 }
 
 /// An item of `spec.rules`, or an object that is nested in one. [`AccessRuleSpec::read`] checks which fields stand where.
@@ -87,12 +90,34 @@ pub struct AccessRuleSpec {
     pub ports: List<Port>,
     pub methods: List<String>,
     pub paths: List<String>,
+    pub headers: List<HeaderMatchSpec, MAX_HEADERS>,
     pub token: Option<TokenSpec>,
     pub authorizer: Option<AuthorizerSpec>,
     pub http: Option<Box<AccessRuleSpec>>,
     pub deny: Option<Box<AccessRuleSpec>>,
     pub except: Option<Box<AccessRuleSpec>>,
     pub except_any: List<AccessRuleSpec, MAX_EXCEPTIONS>,
+}
+
+/// An item of a rule's `headers`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[allow(missing_docs, reason = "`HeaderMatch` and the CRD document the fields")]
+pub struct HeaderMatchSpec {
+    pub name: Option<String>,
+    pub values: List<String>,
+    pub not_values: List<String>,
+}
+
+/// An item of a token's `from`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[allow(missing_docs, reason = "`TokenLocation` and the CRD document the fields")]
+pub struct TokenLocationSpec {
+    pub header: Option<String>,
+    pub prefix: Option<String>,
+    pub cookie: Option<String>,
+    pub query_parameter: Option<String>,
 }
 
 /// The `token` of a rule or an exception.
@@ -102,10 +127,18 @@ pub struct AccessRuleSpec {
 pub struct TokenSpec {
     pub issuer: Option<String>,
     pub audiences: List<String>,
+    pub any_audience: Option<bool>,
+    pub optional: Option<bool>,
     pub claims: Option<BTreeMap<String, List<String>>>,
     pub jwks_uri: Option<String>,
     pub jwks: Option<String>,
     pub ca_bundle: Option<String>,
+    pub cluster_keys: Option<bool>,
+    pub allow_plaintext_jwks: Option<bool>,
+    pub from: List<TokenLocationSpec, MAX_HEADERS>,
+    pub from_authorizer: Option<bool>,
+    pub claim_headers: Option<BTreeMap<String, String>>,
+    pub payload_header: Option<String>,
 }
 
 /// The `authorizer` of a rule.
@@ -120,18 +153,11 @@ pub struct AuthorizerSpec {
     pub protocol: Option<AuthorizerProtocol>,
     pub timeout: Option<String>,
     pub path_prefix: Option<String>,
+    pub path: Option<String>,
+    pub admit_statuses: List<u16>,
     pub request_headers: List<String>,
     pub response_headers: List<String>,
-}
-
-/// What an authorizer's `service` names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String")]
-pub enum AuthorizerKind {
-    /// A Service of the same cluster.
-    Service,
-    /// An import.
-    ServiceImport,
+    pub client_headers: List<String>,
 }
 
 impl TryFrom<String> for AuthorizerKind {
@@ -141,7 +167,8 @@ impl TryFrom<String> for AuthorizerKind {
         match text.as_str() {
             "Service" => Ok(AuthorizerKind::Service),
             "ServiceImport" => Ok(AuthorizerKind::ServiceImport),
-            _ => Err(ValueError::Expected("Service or ServiceImport")),
+            "Pod" => Ok(AuthorizerKind::Pod),
+            _ => Err(ValueError::Expected("Service, ServiceImport or Pod")),
         }
     }
 }
@@ -163,8 +190,12 @@ impl AccessPolicySpec<Value> {
     #[must_use]
     pub fn read(spec: &Value) -> PartialSpec<Self> {
         read_partial(spec, |name, value| match name {
-            "targetRef" => JsonObject::new(FieldPath::spec().field(name), value)?
-                .forbid(&["sectionName", "port"], "is not supported; name hosts or ports in the rules"),
+            "targetRef" => {
+                let is_route = value["kind"].as_str().is_some_and(|kind| kind.ends_with("Route"));
+                let unsupported: &[&str] = if is_route { &["port"] } else { &["sectionName", "port"] };
+                JsonObject::new(FieldPath::spec().field(name), value)?
+                    .forbid(unsupported, "is not supported; name hosts or ports in the rules")
+            }
             _ => Ok(()),
         })
     }

@@ -9,6 +9,8 @@ use sealane_trust::verify::VerifyError;
 /// The message for a server that presents a CA certificate, which most tools create when asked for a self-signed one.
 const CA_AS_LEAF_MESSAGE: &str = "the peer presented a CA certificate (CA:TRUE), which cannot be used as a server certificate: give the \
      server a certificate signed by this CA, or a self-signed one with CA:FALSE";
+const VERSION_1_MESSAGE: &str = "the peer's certificate has X.509 version 1: issue it again with an extension, such as \
+    subjectAltName (openssl x509 -req -extfile)";
 
 /// Why a listener with `--post-quantum require` refuses a client.
 pub const POST_QUANTUM_REQUIRED_MESSAGE: &str = "the server runs with --post-quantum require, and the client did not offer X25519MLKEM768: run the client in version 0.4 \
@@ -44,6 +46,7 @@ fn describe_certificate_error(refusal: &CertificateError) -> String {
     let millis = |time: &UnixTime| Millis(time.as_secs().saturating_mul(1000));
     match refusal {
         CertificateError::Other(refusal) => match refusal.0.downcast_ref::<webpki::Error>() {
+            Some(webpki::Error::UnsupportedCertVersion) => VERSION_1_MESSAGE.to_owned(),
             Some(webpki::Error::CaUsedAsEndEntity) => CA_AS_LEAF_MESSAGE.to_owned(),
             Some(other) => format!("the peer's certificate cannot be used ({other})"),
             None => refusal.0.to_string(),

@@ -1,7 +1,7 @@
-//! Parses an issuer's JWKS (RFC 7517) and discovery document (OpenID Connect Discovery 1.0).
+//! Reads the JWKS that the servers store for a cluster, and an issuer's discovery document (OpenID Connect Discovery 1.0).
 
-use data_encoding::BASE64URL_NOPAD;
-use sealane_core::state::{IssuerKey, MAX_KEYS, MAX_KID, SignatureAlgorithm};
+use crate::jws::{SigningKey, listed_keys};
+use sealane_core::state::{IssuerKey, MAX_KEYS, MAX_KID};
 use sealane_core::text::encoding::decode;
 use serde::Deserialize;
 
@@ -9,8 +9,6 @@ use serde::Deserialize;
 pub const MAX_DOCUMENT: usize = 64 * 1024;
 /// The maximum length of the `jwks_uri` in a discovery document, in bytes.
 const MAX_URL: usize = 1_024;
-/// The accepted sizes of an RSA modulus, in bytes: 2048 to 8192 bits.
-const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
 /// Why a JWKS is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,25 +54,6 @@ pub enum DiscoveryError {
     BadUri(String),
 }
 
-#[derive(Deserialize)]
-struct Jwks {
-    keys: Vec<Jwk>,
-}
-
-#[derive(Deserialize)]
-struct Jwk {
-    kty: String,
-    kid: Option<String>,
-    alg: Option<String>,
-    #[serde(rename = "use")]
-    purpose: Option<String>,
-    crv: Option<String>,
-    n: Option<String>,
-    e: Option<String>,
-    x: Option<String>,
-    y: Option<String>,
-}
-
 /// Returns the usable keys of a JWKS. Skips unsupported types and encryption keys.
 ///
 /// # Errors
@@ -83,10 +62,9 @@ pub fn keys(document: &[u8]) -> Result<Vec<IssuerKey>, JwksError> {
     if document.len() > MAX_DOCUMENT {
         return Err(JwksError::TooLarge);
     }
-    let set: Jwks =
-        serde_json::from_str(&decode(document)).map_err(|e| JwksError::Malformed(e.to_string()))?;
+    let listed = listed_keys(&decode(document)).map_err(|error| JwksError::Malformed(error.to_string()))?;
     let mut keys = Vec::new();
-    for (place, jwk) in set.keys.into_iter().enumerate() {
+    for (place, jwk) in listed.iter().enumerate() {
         keys.extend(key(jwk).map_err(|why| JwksError::BadKey { place, why })?);
     }
     match keys.len() {
@@ -96,85 +74,18 @@ pub fn keys(document: &[u8]) -> Result<Vec<IssuerKey>, JwksError> {
     }
 }
 
-fn key(jwk: Jwk) -> Result<Option<IssuerKey>, &'static str> {
-    use SignatureAlgorithm::{Es256, Es384, Rs256};
-    if jwk.purpose.as_deref().is_some_and(|purpose| purpose != "sig") {
-        return Ok(None);
-    }
-    let algorithm = match (jwk.kty.as_str(), jwk.crv.as_deref()) {
-        ("RSA", _) => Rs256,
-        ("EC", Some("P-256")) => Es256,
-        ("EC", Some("P-384")) => Es384,
-        _ => return Ok(None),
-    };
-    // Skip a key whose `alg` names an unsupported algorithm, such as an RSA key for PS256 or RS512.
-    if jwk.alg.as_deref().is_some_and(|alg| alg != name(algorithm)) {
-        return Ok(None);
-    }
-    if jwk.kid.as_ref().is_some_and(|kid| kid.is_empty() || kid.len() > MAX_KID) {
-        return Err("its `kid` is empty or too long");
-    }
-    let key = match algorithm {
-        Rs256 => rsa(jwk.n.as_deref(), jwk.e.as_deref())?,
-        Es256 => point(jwk.x.as_deref(), jwk.y.as_deref(), 32)?,
-        Es384 => point(jwk.x.as_deref(), jwk.y.as_deref(), 48)?,
-    };
-    Ok(Some(IssuerKey { kid: jwk.kid, algorithm, key }))
-}
-
-/// The algorithm's `alg` value in a JWT header.
-pub(super) fn name(algorithm: SignatureAlgorithm) -> &'static str {
-    match algorithm {
-        SignatureAlgorithm::Rs256 => "RS256",
-        SignatureAlgorithm::Es256 => "ES256",
-        SignatureAlgorithm::Es384 => "ES384",
+fn key(jwk: &serde_json::Value) -> Result<Option<IssuerKey>, &'static str> {
+    let key = SigningKey::parse(jwk)?.and_then(|key| key.to_stored());
+    match key.as_ref().and_then(|key| key.kid.as_ref()) {
+        Some(kid) if kid.is_empty() || kid.len() > MAX_KID => Err("its `kid` is empty or too long"),
+        _ => Ok(key),
     }
 }
 
-fn number(text: Option<&str>) -> Result<Vec<u8>, &'static str> {
-    let text = text.ok_or("one of its key parameters is missing")?;
-    BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| "one of its key parameters is not base64url")
-}
-
-fn point(x: Option<&str>, y: Option<&str>, length: usize) -> Result<Vec<u8>, &'static str> {
-    let (x, y) = (number(x)?, number(y)?);
-    if x.len() != length || y.len() != length {
-        return Err("its coordinates do not have the length that its curve requires");
-    }
-    Ok([&[4], x.as_slice(), y.as_slice()].concat())
-}
-
-/// Encodes a JWK's modulus and exponent as DER: `RSAPublicKey ::= SEQUENCE { modulus INTEGER, publicExponent INTEGER }`.
-fn rsa(n: Option<&str>, e: Option<&str>) -> Result<Vec<u8>, &'static str> {
-    let (n, e) = (number(n)?, number(e)?);
-    let strip =
-        |bytes: &[u8]| bytes.iter().position(|b| *b != 0).map_or(Vec::new(), |at| bytes[at..].to_vec());
-    let (n, e) = (strip(&n), strip(&e));
-    if !RSA_MODULUS_BYTES.contains(&n.len()) || n.last().is_none_or(|b| b % 2 == 0) {
-        return Err("its modulus does not have 2048 to 8192 bits");
-    }
-    if e.is_empty() || e.len() > 4 || e.last().is_none_or(|b| b % 2 == 0) || e == [1] {
-        return Err("its exponent is not an odd number from 3 to 2^32");
-    }
-    Ok(der(0x30, &[der_integer(&n), der_integer(&e)].concat()))
-}
-
-fn der_integer(magnitude: &[u8]) -> Vec<u8> {
-    let sign: &[u8] = if magnitude.first().is_some_and(|b| *b >= 0x80) { &[0] } else { &[] };
-    der(2, &[sign, magnitude].concat())
-}
-
-fn der(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = content.len().to_be_bytes();
-    let length = &length[length.iter().position(|b| *b != 0).unwrap_or(length.len() - 1)..];
-    // In DER, a length below 128 takes one byte. Otherwise a first byte gives the number of length bytes that follow, at
-    // most 2 for the keys accepted here.
-    let prefix = if content.len() < 0x80 {
-        vec![tag]
-    } else {
-        vec![tag, 0x80 | u8::try_from(length.len()).unwrap_or(8)]
-    };
-    [&prefix, length, content].concat()
+/// The URL of an issuer's discovery document.
+#[must_use]
+pub fn discovery_url(issuer: &str) -> String {
+    format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
 }
 
 #[derive(Deserialize)]

@@ -86,7 +86,7 @@ impl TestTokenSigner {
 }
 
 fn verify(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<VerifiedClaims, JwtError> {
-    UnverifiedJwt::parse(token)?.verify(keys, &expected(now_s))
+    UnverifiedJwt::parse(token)?.verify(&crate::jws::KeySet::of_stored(keys), &expected(now_s))
 }
 
 /// The default claims of a test token, with some overridden. A null value removes a claim.
@@ -177,7 +177,12 @@ fn issuer_subject_and_audience_must_match_exactly() {
     assert!(verify(&signer.sign(&claims_with(&json!({"aud": AUDIENCE}))), &keys, ISSUED_AT).is_ok());
     let whoever = ExpectedClaims { issuer: None, ..expected(ISSUED_AT) };
     let foreign = signer.sign(&claims_with(&json!({"iss": "https://a.example"})));
-    assert!(UnverifiedJwt::parse(&foreign).unwrap().verify(&keys, &whoever).is_ok());
+    assert!(
+        UnverifiedJwt::parse(&foreign)
+            .unwrap()
+            .verify(&crate::jws::KeySet::of_stored(&keys), &whoever)
+            .is_ok()
+    );
 }
 
 #[test]
@@ -290,7 +295,7 @@ fn person(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<OidcUser, IdTok
         groups: "roles",
         now: Millis(now_s * 1000),
     };
-    OidcUser::read(token)?.verify_id_token(keys, &expected)
+    OidcUser::read(token)?.verify_id_token(&crate::jws::KeySet::of_stored(keys), &expected)
 }
 
 #[test]

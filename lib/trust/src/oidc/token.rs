@@ -1,17 +1,12 @@
-//! Parses and verifies a JWT.
+//! The claims of a ServiceAccount token.
 
 mod id_token;
 
 pub use id_token::{ExpectedIdClaims, IdTokenError, MAX_ID_TOKEN, OidcUser};
 
-use super::jwks::name;
 use crate::clock::humanize_seconds;
-use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
-    VerificationAlgorithm,
-};
-use data_encoding::BASE64URL_NOPAD;
-use sealane_core::state::{IssuerKey, SignatureAlgorithm, TOKEN_CLOCK_SKEW_WINDOW_MS};
+use crate::jws::{JwsError, KeySet, SignatureError, SignedToken};
+use sealane_core::state::TOKEN_CLOCK_SKEW_WINDOW_MS;
 use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::fmt;
@@ -32,7 +27,9 @@ pub enum JwtError {
     #[error("this is not a ServiceAccount token (a JWT with three parts): {0}")]
     Malformed(&'static str),
     /// The token uses an unsupported algorithm.
-    #[error("the token is signed with the algorithm {0:?}; only RS256, ES256 and ES384 are accepted")]
+    #[error(
+        "the token is signed with the algorithm {0:?}; only public-key algorithms such as RS256 are accepted"
+    )]
     Algorithm(String),
     /// The issuer has no key that matches the token's key ID and algorithm.
     #[error("the token is signed with the key {0}, which the cluster's issuer does not have")]
@@ -98,20 +95,9 @@ pub struct VerifiedClaims {
 
 /// A parsed JWT that is not verified yet.
 #[derive(Clone)]
-pub struct UnverifiedJwt<'a> {
-    /// The signed text: header and payload as received.
-    signed: &'a str,
+pub struct UnverifiedJwt {
+    token: SignedToken,
     payload: JwtPayload,
-    signature: Vec<u8>,
-    algorithm: SignatureAlgorithm,
-    kid: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct JwtHeader {
-    alg: String,
-    kid: Option<String>,
-    crit: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -132,101 +118,66 @@ enum JwtAudience {
     Several(Vec<String>),
 }
 
-impl fmt::Debug for UnverifiedJwt<'_> {
+impl fmt::Debug for UnverifiedJwt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Token")
-            .field("algorithm", &self.algorithm)
-            .field("kid", &self.kid)
-            .finish_non_exhaustive()
+        self.token.fmt(f)
     }
 }
 
-impl<'a> UnverifiedJwt<'a> {
+impl UnverifiedJwt {
     /// Parses a token, ignoring surrounding whitespace.
     ///
     /// # Errors
     /// Fails if the text is not a JWT or uses an unsupported algorithm.
-    pub fn parse(text: &'a str) -> Result<Self, JwtError> {
+    pub fn parse(text: &str) -> Result<Self, JwtError> {
         UnverifiedJwt::parse_up_to(text, MAX_TOKEN)
     }
 
-    fn parse_up_to(text: &'a str, limit: usize) -> Result<Self, JwtError> {
+    fn parse_up_to(text: &str, limit: usize) -> Result<Self, JwtError> {
         let text = text.trim();
         if text.len() > limit {
             return Err(JwtError::TooLarge(text.len()));
         }
-        let parts = || {
-            let (signed, signature) = text.rsplit_once('.')?;
-            let (header, payload) = signed.split_once('.')?;
-            (!payload.contains('.')).then_some((signed, header, payload, signature))
-        };
-        let (signed, header, payload, signature) =
-            parts().ok_or(JwtError::Malformed("it does not have three parts"))?;
-        let header: JwtHeader = json(header, "its header cannot be read")?;
-        if header.crit.is_some() {
-            return Err(JwtError::Malformed("it has critical extensions (`crit`)"));
-        }
-        let algorithm = algorithm(&header.alg)?;
-        let payload = json(payload, "its claims cannot be read (iss, sub, aud, exp and iat are required)")?;
-        let signature = decode(signature, "its signature is not base64url")?;
-        Ok(UnverifiedJwt { signed, payload, signature, algorithm, kid: header.kid })
+        let token = SignedToken::parse(text).map_err(|error| match error {
+            JwsError::Malformed(why) => JwtError::Malformed(why),
+            JwsError::Algorithm(name) => JwtError::Algorithm(name),
+        })?;
+        let unreadable =
+            JwtError::Malformed("its claims cannot be read (iss, sub, aud, exp and iat are required)");
+        Ok(UnverifiedJwt { payload: token.payload().ok_or(unreadable)?, token })
     }
 
     /// The key ID in the token's header.
     #[must_use]
     pub fn kid(&self) -> Option<&str> {
-        self.kid.as_deref()
+        self.token.key_id()
     }
 
     /// Whether one of the keys matches the token's `kid` and algorithm.
     #[must_use]
-    pub fn has_candidate_key(&self, keys: &[IssuerKey]) -> bool {
-        self.candidates(keys).next().is_some()
+    pub fn has_candidate_key(&self, keys: &KeySet) -> bool {
+        self.token.has_candidate_key(keys)
     }
 
     /// The SHA-256 of the token's header and payload. It identifies the token even if the signature is re-encoded or
     /// replaced.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
-        crate::sha256(self.signed.as_bytes())
-    }
-
-    /// The keys that may have signed the token: those with its algorithm and its `kid`. If the token or a key has no `kid`,
-    /// the algorithm alone decides.
-    fn candidates<'k>(&self, keys: &'k [IssuerKey]) -> impl Iterator<Item = &'k IssuerKey> {
-        let named = move |key: &&IssuerKey| match (&self.kid, &key.kid) {
-            (Some(wanted), Some(kid)) => wanted == kid,
-            _ => true,
-        };
-        keys.iter().filter(|key| key.algorithm == self.algorithm).filter(named)
+        crate::sha256(self.token.signed_part().as_bytes())
     }
 
     /// Verifies the signature with the issuer's keys, and then the claims.
     ///
     /// # Errors
     /// Returns the first failed check.
-    pub fn verify(
-        &self,
-        keys: &[IssuerKey],
-        expected: &ExpectedClaims<'_>,
-    ) -> Result<VerifiedClaims, JwtError> {
-        if !self.has_candidate_key(keys) {
-            let kid = self.kid.as_deref().unwrap_or("without a key ID").chars().take(80).collect();
-            return Err(JwtError::UnknownKey(kid));
-        }
-        if !self.candidates(keys).any(|key| self.is_signed_by(key)) {
-            return Err(JwtError::BadSignature);
-        }
+    pub fn verify(&self, keys: &KeySet, expected: &ExpectedClaims<'_>) -> Result<VerifiedClaims, JwtError> {
+        self.token.verify(keys).map_err(|error| match error {
+            SignatureError::UnknownKey => {
+                JwtError::UnknownKey(self.kid().unwrap_or("without a key ID").chars().take(80).collect())
+            }
+            SignatureError::Invalid => JwtError::BadSignature,
+        })?;
         self.payload.check(expected)
-    }
-
-    fn is_signed_by(&self, key: &IssuerKey) -> bool {
-        let algorithm: &dyn VerificationAlgorithm = match key.algorithm {
-            SignatureAlgorithm::Rs256 => &RSA_PKCS1_2048_8192_SHA256,
-            SignatureAlgorithm::Es256 => &ECDSA_P256_SHA256_FIXED,
-            SignatureAlgorithm::Es384 => &ECDSA_P384_SHA384_FIXED,
-        };
-        UnparsedPublicKey::new(algorithm, &key.key).verify(self.signed.as_bytes(), &self.signature).is_ok()
     }
 }
 
@@ -267,24 +218,10 @@ impl JwtPayload {
     }
 }
 
-fn algorithm(text: &str) -> Result<SignatureAlgorithm, JwtError> {
-    use SignatureAlgorithm::{Es256, Es384, Rs256};
-    let found = [Rs256, Es256, Es384].into_iter().find(|a| name(*a) == text);
-    found.ok_or_else(|| JwtError::Algorithm(text.chars().take(20).collect()))
-}
-
 fn millis(seconds: u64) -> Millis {
     Millis(seconds.saturating_mul(1000))
 }
 
 fn truncate_claim(text: &str) -> String {
     text.chars().take(200).collect()
-}
-
-fn decode(part: &str, rule: &'static str) -> Result<Vec<u8>, JwtError> {
-    BASE64URL_NOPAD.decode(part.as_bytes()).map_err(|_| JwtError::Malformed(rule))
-}
-
-fn json<T: serde::de::DeserializeOwned>(part: &str, rule: &'static str) -> Result<T, JwtError> {
-    serde_json::from_slice(&decode(part, rule)?).map_err(|_| JwtError::Malformed(rule))
 }

@@ -1,7 +1,7 @@
 //! The operator-supplied server certificate for browsers, which do not trust SPIFFE certificates. It is not an identity in
 //! the federation and has no other use.
 
-use super::{ClientAuth, provider, server_config_with_resolver};
+use super::{ClientAuth, server_config_with_resolver};
 use crate::issue::Validity;
 use crate::pem::{self, PemError};
 use crate::post_quantum::PostQuantumMode;
@@ -62,7 +62,7 @@ impl WebCertificate {
 fn read(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, WebCertificateError> {
     let chain = pem::certificates(chain)?;
     let key = PrivateKeyDer::from_pem_slice(&pem::decode(key)).map_err(|_| WebCertificateError::Key)?;
-    CertifiedKey::from_der(chain, key, &provider()).map_err(|e| WebCertificateError::Pair(e.to_string()))
+    crate::web_certificate::presentable_key(chain, key).map_err(|e| WebCertificateError::Pair(e.to_string()))
 }
 
 impl fmt::Debug for WebCertificate {

@@ -90,18 +90,18 @@ impl BodyScanner {
         self.scan_until(bytes, |_| false)
     }
 
-    /// Scans a buffered body, and returns it without the chunked framing.
-    pub(crate) fn decode(&mut self, mut bytes: &[u8]) -> Result<Vec<u8>, ParseError> {
-        let mut payload = Vec::new();
-        while !bytes.is_empty() && !self.is_done() {
+    /// Like [`Self::scan`], and appends what it has consumed to `payload`, without the chunked framing.
+    pub(crate) fn decode(&mut self, bytes: &[u8], payload: &mut Vec<u8>) -> Result<usize, ParseError> {
+        let mut rest = bytes;
+        while !rest.is_empty() && !self.is_done() {
             let is_payload = self.is_at_payload();
-            let (scanned, rest) = bytes.split_at(self.scan_until(bytes, |_| true)?);
+            let (scanned, after) = rest.split_at(self.scan_until(rest, |_| true)?);
             if is_payload {
                 payload.extend_from_slice(scanned);
             }
-            bytes = rest;
+            rest = after;
         }
-        Ok(payload)
+        Ok(bytes.len() - rest.len())
     }
 
     /// Like [`Self::scan`], but stops where the next line of the trailers begins.

@@ -9,7 +9,7 @@ mod to_http2;
 pub(crate) use to_http1::{
     BodyEncoder, EncodedRequest, check_request, content_length, encode_request, encode_response,
 };
-pub(crate) use to_http2::{decode_request, decode_response, decode_trailers};
+pub(crate) use to_http2::{decode_request, decode_response, decode_trailers, set_scheme};
 
 use http::HeaderName;
 

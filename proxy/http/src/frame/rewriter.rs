@@ -17,6 +17,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// A reader yields after this many frames, so that the streams take them. The library ends a connection if too many wait.
 const MAX_FRAMES_PER_TURN: u64 = 2048;
 
+/// This many empty DATA frames in a row are removed, because the library allows only 100 in a connection's whole life. It gets any
+/// further ones, and so still ends a flood.
+const MAX_EMPTY_DATA_FRAMES: u16 = 1000;
+
 /// What becomes of a head.
 pub(crate) enum FrameEdit {
     Keep,
@@ -51,6 +55,8 @@ pub(crate) struct FrameRewriter {
     unfinished: Vec<u8>,
     heads: u64,
     heads_at_last_yield: u64,
+    /// The empty DATA frames since the last one with data.
+    empty_data_frames: u16,
     /// Frames that wait for the end of the current DATA frame.
     inserted: Vec<u8>,
     output: BytesMut,
@@ -283,7 +289,9 @@ impl FrameRewriter {
         self.heads += 1;
         if header.kind == DATA {
             self.passing = header.length;
-            return true;
+            let is_empty = header.length == 0 && header.flags == 0 && header.stream != 0;
+            self.empty_data_frames = if is_empty { self.empty_data_frames.saturating_add(1) } else { 0 };
+            return !is_empty || self.empty_data_frames > MAX_EMPTY_DATA_FRAMES;
         }
         let FrameEdit::Replace(frames) = edit(header, head) else { return true };
         self.output.extend_from_slice(&frames);

@@ -169,15 +169,15 @@ impl RequestFields for RequestView<'_> {
 /// The bytes of a response of the proxy itself, from its head and body. A response to HEAD has no body.
 pub(super) fn encode_local_response(parts: (Vec<u8>, Bytes), edits: &[HeaderEdit], is_head: bool) -> Vec<u8> {
     let ((head, body), mut bytes) = (parts, Vec::new());
-    edit_response(&head, edits, &mut bytes);
+    edit_head(&head, edits, &mut bytes);
     if !is_head {
         bytes.extend_from_slice(&body);
     }
     bytes
 }
 
-/// Appends a complete response head to `out`, with edited headers.
-pub(super) fn edit_response(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
+/// Appends a complete head to `out`, with edited headers.
+pub(super) fn edit_head(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
     let (status_line, headers) = head::split_start_line(bytes);
     out.reserve(bytes.len() + ADDED_HEADER_BYTES);
     out.extend_from_slice(status_line);

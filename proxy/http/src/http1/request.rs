@@ -49,7 +49,7 @@ pub(super) struct RequestForwarder<'a> {
     pub(super) head: RequestHead,
     pub(super) upgrade: UpgradeOffer,
     pub(super) limits: &'a Limits,
-    plan: Option<&'a RequestPlan>,
+    pub(super) plan: Option<&'a RequestPlan>,
     buffer: &'a mut RequestBuffer,
     body: BodyScanner,
     trailer_filter: Option<TrailerFilter>,

@@ -1,10 +1,12 @@
 //! Forwards one HTTP/1 response with its interim responses, straight from the upstream's buffer.
 
-use super::edit::edit_response;
+use super::RequestView;
+use super::edit::edit_head;
 use super::may_end_head;
 use super::request::RequestForwarder;
 use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
+use crate::compression::Encoder;
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::plan::{HeaderEdit, hide_details};
@@ -13,6 +15,7 @@ use crate::selector::EndpointSelector;
 use crate::steps::{self, report};
 use crate::stream::UpstreamStream;
 use sealane_balance::retry::{RetryLimits, RetryState, RetryTrigger, decide_request_retry};
+use sealane_route::matches::RouteRequest;
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -57,6 +60,7 @@ pub(super) struct ResponseForwarder {
     is_authorizer_refusal: bool,
     /// Whether the body has details that a public client must not see.
     discards_body: bool,
+    encoder: Option<Box<Encoder>>,
     has_received_bytes: bool,
     has_upstream_closed: bool,
 }
@@ -99,6 +103,13 @@ impl ResponseForwarder {
                     self.has_upstream_closed = true;
                 }
                 _ if bytes.is_empty() => return Poll::Ready(Err(ResponseError::Closed)),
+                Some((_, body)) if let Some(encoder) = &mut self.encoder => {
+                    // The output is outside the buffer budget, so it takes only a part.
+                    let (part, mut payload) = (&bytes[..bytes.len().min(FREE_BYTES)], Vec::new());
+                    let scanned = body.decode(part, &mut payload).map_err(ResponseError::Invalid)?;
+                    encoder.encode_chunk(&payload, body.is_done(), &mut self.output);
+                    Pin::new(&mut *upstream).consume(scanned);
+                }
                 Some((_, body)) => self.scanned = body.scan(bytes).map_err(ResponseError::Invalid)?,
                 None => {
                     let copied = self.read_head(bytes, request, dispatch).map_err(ResponseError::Invalid)?;
@@ -195,20 +206,9 @@ impl ResponseForwarder {
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body, request.limits);
-        let sidecar_error = ProxyStatus::of_http1(head.status, &received[..head.len]);
-        self.is_authorizer_refusal = sidecar_error
-            .is_some_and(|error| steps::report_sidecar_error(dispatch, error, head.status, None));
-        let mut edits = Cow::Borrowed(request.response_edits());
-        if let Some(edit) = dispatch.selector().response_edit(head.status) {
-            edits.to_mut().push(edit);
-        }
-        if let Some(error) = sidecar_error.filter(|_| request.limits.edge.is_some()) {
-            self.discards_body = error.is_repeated_in(head.body);
-            edits.to_mut().extend(hide_details(error));
-            edits.to_mut().extend(self.discards_body.then(|| HeaderEdit::set("Content-Length", "0")));
-        }
+        let edits = self.plan_edits(&head, &received[..head.len], request, dispatch);
         let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous || !edits.is_empty();
-        let mut body_start = &received[head.len..];
+        let mut body_start = if self.encoder.is_some() { &[] } else { &received[head.len..] };
         if is_rewritten || earlier > 0 {
             // These bytes are copied, and wait outside the buffer budget if the client does not read.
             body_start = &body_start[..body_start.len().min(FREE_BYTES)];
@@ -217,7 +217,7 @@ impl ResponseForwarder {
         let copied = if is_rewritten {
             head.rewrite(&received[..head.len], connection, &mut self.output);
             if !edits.is_empty() {
-                edit_response(&std::mem::take(&mut self.output), &edits, &mut self.output);
+                edit_head(&std::mem::take(&mut self.output), &edits, &mut self.output);
             }
             if !self.discards_body {
                 self.output.extend_from_slice(&received[head.len..end]);
@@ -232,6 +232,40 @@ impl ResponseForwarder {
         };
         self.head = Some((head, body));
         Ok(copied)
+    }
+
+    /// The changes to the final head. They decide whether its body is discarded or compressed.
+    fn plan_edits<'a>(
+        &mut self,
+        head: &ResponseHead,
+        bytes: &[u8],
+        request: &'a RequestForwarder<'_>,
+        dispatch: &mut impl Dispatch,
+    ) -> Cow<'a, [HeaderEdit]> {
+        let sidecar_error = ProxyStatus::of_http1(head.status, bytes);
+        self.is_authorizer_refusal = sidecar_error
+            .is_some_and(|error| steps::report_sidecar_error(dispatch, error, head.status, None));
+        let mut edits = Cow::Borrowed(request.response_edits());
+        if let Some(edit) = dispatch.selector().response_edit(head.status) {
+            edits.to_mut().push(edit);
+        }
+        if let Some(error) = sidecar_error.filter(|_| request.limits.edge.is_some()) {
+            self.discards_body = error.is_repeated_in(head.body);
+            edits.to_mut().extend(hide_details(error));
+            edits.to_mut().extend(self.discards_body.then(|| HeaderEdit::set("Content-Length", "0")));
+        } else if let Some(compression) = request.plan.and_then(|plan| plan.compression.as_deref())
+            && matches!(head.body, BodyFraming::Length(1..) | BodyFraming::Chunked)
+            && !(head.is_http10 || request.head.is_http10)
+        {
+            let mut edited = Vec::new();
+            edit_head(bytes, &edits, &mut edited);
+            let view = RequestView::new(&edited);
+            self.encoder = compression.begin(head.status, |name| view.header(name), edits.to_mut());
+            edits
+                .to_mut()
+                .extend(self.encoder.as_ref().map(|_| HeaderEdit::set("Transfer-Encoding", "chunked")));
+        }
+        edits
     }
 
     /// Decides whether the client's connection closes after the final response, and what the response must say for that.

@@ -57,10 +57,16 @@ fn final_response(mut bytes: Vec<u8>, request: &RequestHead, limits: &Limits) ->
         head = parse_response(&bytes, request, limits).ok()??;
     }
     let mut scanner = BodyScanner::response(head.body, limits);
-    let body = scanner.decode(&bytes[head.len..]).ok()?.into();
+    let mut body = Vec::new();
+    scanner.decode(&bytes[head.len..], &mut body).ok()?;
     bytes.truncate(head.len);
     let is_complete = scanner.is_done() || head.body == BodyFraming::UntilClose;
-    is_complete.then_some(Subresponse { status: head.status, grpc_status: None, head: bytes, body })
+    is_complete.then_some(Subresponse {
+        status: head.status,
+        grpc_status: None,
+        head: bytes,
+        body: body.into(),
+    })
 }
 
 struct ResponseCollector {

@@ -5,7 +5,7 @@ use super::request::RequestForwarder;
 use super::{AfterRequest, wait};
 use crate::budget::FREE_BYTES;
 use crate::client_pools::{ClientPools, PendingCheckout, head_size};
-use crate::codec::translate::{BodyEncoder, decode_request, encode_response};
+use crate::codec::translate::{BodyEncoder, decode_request, encode_response, set_scheme};
 use crate::codec::{BodyFraming, ParseError, RequestHead};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
@@ -16,6 +16,7 @@ use crate::plan::{edit_header_map, hide_details};
 use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::proxy_status::ProxyStatus;
 use crate::repair::carrier;
+use crate::selector::EndpointSelector;
 use crate::steps::{self, or_timeout, report};
 use crate::stream::UpstreamStream;
 use crate::translated_body::BodyWriter;
@@ -38,7 +39,8 @@ pub(super) async fn open_stream(
     let pools = ClientPools::shared(*request.limits);
     loop {
         let bytes = &request.unsent()[..request.head.len];
-        let head = decode_request(&RequestView::new(bytes), &request.head, bytes).map_err(invalid)?;
+        let mut head = decode_request(&RequestView::new(bytes), &request.head, bytes).map_err(invalid)?;
+        set_scheme(&mut head, dispatch.selector().has_tls_backend());
         let picked = steps::pick(dispatch).map_err(AfterRequest::Reply)?;
         let (size, mut pending) = (head_size(&head), PendingCheckout::default());
         let checkout = wait(client, request, dispatch, |dispatch, cx| {

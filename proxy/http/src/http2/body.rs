@@ -5,7 +5,9 @@
 
 use super::grpc_message::MessageTracker;
 use super::replay::ReplayCopy;
+use crate::budget::{self, Purpose, Reservation};
 use crate::codec::ParseError;
+use crate::compression::Encoder;
 use crate::dispatch::Dispatch;
 use crate::error::ProxyError;
 use crate::event::RequestEvent;
@@ -113,6 +115,7 @@ pub(super) struct BodyForwarder {
     pending_credit: usize,
     mirrors: Box<[MirrorSender]>,
     limits: Option<Box<BodyLimits>>,
+    encoder: Option<Box<Encoder>>,
 }
 
 impl BodyForwarder {
@@ -145,6 +148,7 @@ impl BodyForwarder {
             pending_credit: 0,
             mirrors: Box::default(),
             limits: None,
+            encoder: None,
         }
     }
 
@@ -160,6 +164,40 @@ impl BodyForwarder {
         Ok(())
     }
 
+    /// Compresses the body. Call it before any data is received.
+    pub(super) fn compress(&mut self, encoder: Option<Box<Encoder>>) {
+        self.encoder = encoder;
+    }
+
+    /// Queues the whole body, within its [limits](Self::limit), and drops its trailers. Ready with its length.
+    pub(super) fn poll_whole(
+        &mut self,
+        reservation: &mut Reservation,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<usize, BodyError>> {
+        self.poll_queue(cx)?;
+        if !reservation.try_cover(self.queue.len(), Purpose::Optional) {
+            return Poll::Ready(Err(BodyError::Limit(budget::exhausted())));
+        }
+        self.credit_queue();
+        if self.is_received {
+            // The reservation counts it from here on.
+            self.exempt_from_budget();
+            self.trailers = None;
+            return Poll::Ready(Ok(self.queue.len()));
+        }
+        self.poll_pause(cx).map(Err)
+    }
+
+    /// Ready when a public client has paused for too long.
+    fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<BodyError> {
+        let Some(limits) = &mut self.limits else { return Poll::Pending };
+        limits
+            .pause
+            .poll_expired(limits.pause_timeout, cx)
+            .map(|()| BodyError::Limit(ProxyError::body_timeout()))
+    }
+
     /// Takes the next queued part, for a receiver that is no HTTP/2 stream. [`Self::poll_queue`] fills the queue.
     pub(super) fn take_part(&mut self) -> Poll<BodyPart> {
         if self.queue.is_empty() {
@@ -171,7 +209,8 @@ impl BodyForwarder {
             };
         }
         let data = self.queue.split_to(self.queue.len().min(MAX_PART_BYTES)).freeze();
-        self.pending_credit += data.len();
+        self.pending_credit += data.len().saturating_sub(self.credited);
+        self.credited = self.credited.saturating_sub(data.len());
         self.return_credit();
         Poll::Ready(BodyPart::Data(data))
     }
@@ -306,7 +345,13 @@ impl BodyForwarder {
                 mirror.send_end(self.trailers.clone());
             }
         }
-        Poll::Ready(Ok(data))
+        let Some(encoder) = &mut self.encoder else { return Poll::Ready(Ok(data)) };
+        let data = data.unwrap_or_default();
+        let compressed = encoder.encode(&data, self.is_received);
+        // Credit goes back for the compressed bytes as they are sent, so the difference is settled here.
+        self.pending_credit += data.len().saturating_sub(compressed.len());
+        self.credited += compressed.len().saturating_sub(data.len());
+        Poll::Ready(Ok(Some(compressed.into())))
     }
 
     /// Ready when the end of the stream was passed on.
@@ -359,9 +404,7 @@ impl BodyForwarder {
         if self.is_sent {
             return Poll::Ready(Ok(()));
         }
-        let Some(limits) = &mut self.limits else { return Poll::Pending };
-        ready!(limits.pause.poll_expired(limits.pause_timeout, cx));
-        Poll::Ready(Err(BodyError::Limit(ProxyError::body_timeout())))
+        self.poll_pause(cx).map(Err)
     }
 
     /// While there is no stream to send to: queues what arrives, so that the memory budget counts it.
@@ -387,10 +430,15 @@ impl BodyForwarder {
             self.queue = BytesMut::from(&self.queue[..]);
         }
         // The message may be larger than the window.
+        self.credit_queue();
+        true
+    }
+
+    /// Lets the sender go on, although the queued data is not passed on yet.
+    fn credit_queue(&mut self) {
         self.pending_credit += self.queue.len() - self.credited;
         self.credited = self.queue.len();
         self.return_credit();
-        true
     }
 
     fn return_credit(&mut self) {

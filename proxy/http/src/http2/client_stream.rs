@@ -47,8 +47,7 @@ pub(super) struct ClientStream<S, P> {
     prefix: Bytes,
     stream: S,
     frames: FrameRewriter,
-    /// `None` for a public client, whose requests get no repair.
-    requests: Option<Box<BlockRepairer<RequestRules>>>,
+    requests: Box<BlockRepairer<RequestRules>>,
     head_timeout: Duration,
     pings: P,
     /// Present only once a read has had to wait inside the current head.
@@ -73,7 +72,7 @@ impl<S, P: PingGate> ClientStream<S, P> {
             prefix: first_bytes.into(),
             stream,
             frames: FrameRewriter::incoming(HTTP2_PREFACE.len(), limits),
-            requests: limits.edge.is_none().then(|| Box::new(BlockRepairer::new(limits))),
+            requests: Box::new(BlockRepairer::new(limits)),
             head_timeout: limits.head_timeout(),
             pings,
             unfinished: None,
@@ -110,7 +109,7 @@ impl<S: AsyncRead + Unpin, P: PingGate> AsyncRead for ClientStream<S, P> {
             }
             let edit = |header, head: &[u8]| match ping_payload(header, head) {
                 Some(payload) if this.pings.hold(payload) => FrameEdit::Replace(Vec::new()),
-                _ => this.requests.as_mut().map_or(FrameEdit::Keep, |requests| requests.edit(header, head)),
+                _ => this.requests.edit(header, head),
             };
             let heads = this.frames.heads();
             let read = if this.prefix.is_empty() {

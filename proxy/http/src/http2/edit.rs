@@ -6,21 +6,14 @@
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::filter::RequestFields;
 use crate::plan::{RequestPlan, edit_header_map};
-use crate::repair::carrier::{self, Carrier, PLACEHOLDER_PATH};
-use crate::repair::request::can_carry_target;
+use crate::repair::carrier::{self, Carrier};
 use h2::ext::Protocol;
 use http::header::HOST;
-use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Uri};
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 
 pub(super) struct RequestView<'a>(pub(super) &'a Request<()>);
-
-fn carried_target(head: &Request<()>) -> Option<&[u8]> {
-    head.uri().path_and_query().filter(|target| *target == PLACEHOLDER_PATH)?;
-    Carrier::Path.get(head)
-}
 
 impl RouteRequest for RequestView<'_> {
     fn method(&self) -> &[u8] {
@@ -28,8 +21,7 @@ impl RouteRequest for RequestView<'_> {
     }
 
     fn target(&self) -> &[u8] {
-        carried_target(self.0)
-            .unwrap_or_else(|| self.0.uri().path_and_query().map_or(b"", |target| target.as_str().as_bytes()))
+        carrier::target(self.0)
     }
 
     fn path(&self) -> &[u8] {
@@ -89,14 +81,7 @@ pub(super) fn edit_request(head: &mut Request<()>, plan: &RequestPlan) -> Result
 fn rewrite_uri(head: &mut Request<()>, plan: &RequestPlan) -> Result<(), http::Error> {
     let mut uri = head.uri().clone().into_parts();
     if let Some(target) = &plan.target {
-        head.headers_mut().remove(Carrier::Path.name());
-        uri.path_and_query = Some(match PathAndQuery::try_from(target.as_slice()) {
-            Err(_) if can_carry_target(target) => {
-                head.headers_mut().try_insert(Carrier::Path.name(), target.as_slice().try_into()?)?;
-                PathAndQuery::from_static(PLACEHOLDER_PATH)
-            }
-            parsed => parsed?,
-        });
+        uri.path_and_query = Some(carrier::carry_target(head.headers_mut(), target)?);
     }
     if let Some(host) = &plan.host {
         head.headers_mut().remove(HOST);

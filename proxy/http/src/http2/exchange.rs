@@ -14,7 +14,7 @@ use crate::attempt::is_cancellation;
 use crate::budget::{self, Purpose, Reservation};
 use crate::client_pools::{PendingCheckout, head_size};
 use crate::codec::ParseError;
-use crate::codec::translate::{check_request, content_length};
+use crate::codec::translate::{check_request, content_length, set_scheme};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
@@ -33,6 +33,7 @@ use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
+use http::header::{CONTENT_LENGTH, TRAILER};
 use http::{Method, Request, Response};
 use sealane_balance::retry::{
     Pushback, RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry,
@@ -41,7 +42,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use to_http1::is_websocket;
+pub(super) use to_http1::is_websocket;
 use tokio::time::Instant;
 
 /// Why a request ends without the application's complete response.
@@ -195,7 +196,14 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             }
             Err(error) => return self.fail(error),
         }
+        let mut _buffered = None;
         if let Some(id) = client.edge_id {
+            if let Some(max_bytes) = self.plan.buffer_body_bytes().filter(|_| self.lacks_length()) {
+                match Box::pin(self.buffer_body(max_bytes)).await {
+                    Ok(reservation) => _buffered = Some(reservation),
+                    Err(error) => return self.fail(error),
+                }
+            }
             if self.dispatch.selector().upstream_protocol() == UpstreamProtocol::Http1
                 || is_websocket(&self.head)
             {
@@ -205,6 +213,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             if let Err(error) = self.apply_edge_limits() {
                 return self.fail(ProxyError::invalid_request(error).into());
             }
+            set_scheme(&mut self.head, self.dispatch.selector().has_tls_backend());
         }
         if let Err(error) = self.apply_plan() {
             return self.fail(error.into());
@@ -256,10 +265,31 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         })
     }
 
+    /// Whether the request has a body without a declared length, and is no stream of messages.
+    fn lacks_length(&self) -> bool {
+        let is_stream = self.is_grpc || is_websocket(&self.head);
+        !is_stream && !self.request_body.is_sent() && !self.head.headers().contains_key(CONTENT_LENGTH)
+    }
+
+    /// Receives the whole body, and declares its length. The reservation counts it in the buffer budget.
+    async fn buffer_body(&mut self, max_bytes: u32) -> Result<Reservation, ExchangeError> {
+        let (mut limits, mut reservation) =
+            (self.plan.limits(self.client.limits), Reservation::new(self.peer()));
+        limits.limit_body(max_bytes.into());
+        self.request_body
+            .limit(limits.max_body_bytes(), limits.body_timeout())
+            .map_err(ProxyError::invalid_request)?;
+        let length =
+            poll_fn(|cx| self.request_body.poll_whole(&mut reservation, cx)).await.map_err(request_error)?;
+        self.head.headers_mut().remove(TRAILER);
+        self.head.headers_mut().insert(CONTENT_LENGTH, length.into());
+        Ok(reservation)
+    }
+
     /// Checks a public request to an HTTP/2 backend, and limits its body. A gRPC stream may pause for any time.
     fn apply_edge_limits(&mut self) -> Result<(), ParseError> {
         check_request(&self.head)?;
-        let limits = &self.client.limits;
+        let limits = self.plan.limits(self.client.limits);
         if content_length(self.head.headers())? > Some(limits.max_body_bytes()) {
             return Err(ParseError::BodyTooLarge(limits.max_body_bytes()));
         }

@@ -2,10 +2,12 @@
 //!
 //! Invariant: no carrier leaves the process. The names are random, so neither a peer nor a route can set one.
 
+use super::request::can_carry_target;
 use crate::hpack::wire::{Indexing, NameReference, Representation, StringLiteral};
 use crate::hpack::{FieldKind, FieldName};
 use http::header::CONTENT_LENGTH;
-use http::{HeaderName, HeaderValue, Request, StatusCode, Version, response};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version, response};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
@@ -40,6 +42,25 @@ impl Carrier {
 
 pub(crate) fn is_request_carrier(name: &HeaderName) -> bool {
     REQUEST_CARRIERS.iter().any(|carrier| carrier.name() == name)
+}
+
+/// The path with the query that a request's application gets.
+pub(crate) fn target(head: &Request<()>) -> &[u8] {
+    let Some(target) = head.uri().path_and_query() else { return b"" };
+    let carried = (target == PLACEHOLDER_PATH).then(|| Carrier::Path.get(head));
+    carried.flatten().unwrap_or(target.as_str().as_bytes())
+}
+
+/// The path for the library. If it would refuse the target, that goes into a carrier.
+pub(crate) fn carry_target(headers: &mut HeaderMap, target: &[u8]) -> Result<PathAndQuery, http::Error> {
+    headers.remove(Carrier::Path.name());
+    match PathAndQuery::try_from(target) {
+        Err(_) if can_carry_target(target) => {
+            headers.try_insert(Carrier::Path.name(), target.try_into()?)?;
+            Ok(PathAndQuery::from_static(PLACEHOLDER_PATH))
+        }
+        parsed => Ok(parsed?),
+    }
 }
 
 /// Makes the library encode a received request so that [`restore_request`] finds its carriers.
@@ -115,7 +136,7 @@ pub(super) fn restore_request(block: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Whether a response has no body, whatever its `Content-Length` says.
-pub(super) fn has_no_body(status: StatusCode) -> bool {
+pub(crate) fn has_no_body(status: StatusCode) -> bool {
     matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }
 

@@ -111,3 +111,15 @@ async fn slow_reader_causes_no_small_window_updates() {
     let increment = u32::from_be_bytes(server.next(WINDOW_UPDATE).await.1.try_into().unwrap());
     assert!(increment >= 16 * 1024, "{increment}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn empty_frames_between_data_do_not_end_a_connection() {
+    for direction in [Direction::Request, Direction::Response] {
+        let (mut sender, mut receiver, _other) = open(direction, 65_535).await;
+        for _ in 0..150 {
+            sender.send(DATA, 0, 1, b"").await;
+            sender.send(DATA, 0, 1, b"a").await;
+            assert_eq!(receiver.next(DATA).await.1, b"a", "{direction:?}");
+        }
+    }
+}

@@ -290,7 +290,12 @@ async fn the_previous_routes_keep_the_previous_policies() {
     use sealane_route::access::{AccessPolicy, PolicyMode};
     let mut builder =
         SnapshotBuilder::new(crate::tls::tests::identity("west.test", "ns/shop/sa/sealane-ingress-public"));
-    let policy = AccessPolicy { name: "shop/edge".to_owned(), mode: PolicyMode::Enforce, rules: Vec::new() };
+    let policy = AccessPolicy {
+        name: "shop/edge".to_owned(),
+        mode: PolicyMode::Enforce,
+        rules: Vec::new(),
+        route: None,
+    };
     let snapshots = [Some(policy), None].map(|policy| {
         let delta = gateway_delta(Vec::new(), IngressSettings::default(), SocketAddr::new(LOCALHOST, 1));
         let ingress = Some(IngressItems::merge(None, delta, false).unwrap());

@@ -1,11 +1,10 @@
 //! Decodes an authorizer's answer.
 
 use super::CheckError;
-use super::messages::{CheckResponse, HeaderValueOption};
+use super::messages::{CheckResponse, HeaderValueOption, OkHttpResponse};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
 use prost::Message;
-use sealane_http::HeaderEdit;
 use sealane_http::subrequest::Subresponse;
 use sealane_route::access::{Authorizer, AuthorizerProtocol, is_authorizer_header};
 
@@ -15,17 +14,37 @@ pub(super) const MAX_HEADERS: usize = 100;
 /// An authorizer's decision.
 #[derive(Debug, PartialEq)]
 pub(crate) enum CheckAnswer {
-    /// Forward the request, with these listed headers.
-    Admit(Vec<HeaderEdit>),
+    /// Forward the request, with these changes.
+    Admit(Admission),
     /// Send this response to the client.
     Refuse { status: StatusCode, headers: Vec<(HeaderName, HeaderValue)>, body: Bytes },
+}
+
+/// A header's name in lower case, and its value.
+pub(crate) type HeaderField = (String, Vec<u8>);
+
+/// What an admitting answer changes.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Admission {
+    /// The listed headers for the application.
+    pub(crate) request_headers: Vec<HeaderField>,
+    /// The listed headers for the client.
+    pub(crate) client_headers: Vec<HeaderField>,
+    pub(crate) removed_headers: Vec<String>,
+    pub(crate) removed_parameters: Vec<String>,
 }
 
 impl CheckAnswer {
     pub(crate) fn decode(authorizer: &Authorizer, response: &Subresponse) -> Result<Self, CheckError> {
         match (authorizer.protocol, response.status) {
             (AuthorizerProtocol::Grpc, 200) => decode_grpc(authorizer, response),
-            (AuthorizerProtocol::Http, 200) => admit(authorizer, response.headers()),
+            (AuthorizerProtocol::Http, status) if authorizer.admits(status) => {
+                Ok(CheckAnswer::Admit(Admission {
+                    request_headers: listed(&authorizer.response_headers, response.headers())?,
+                    client_headers: listed(&authorizer.client_headers, response.headers())?,
+                    ..Admission::default()
+                }))
+            }
             (AuthorizerProtocol::Http, status @ ..500) => {
                 refuse(status.into(), response.headers(), response.body.clone())
             }
@@ -46,9 +65,7 @@ fn decode_grpc(authorizer: &Authorizer, response: &Subresponse) -> Result<CheckA
     };
     let CheckResponse { status, denied_response, ok_response } = message.ok_or(CheckError::InvalidMessage)?;
     match (status.map(|status| status.code), denied_response, ok_response) {
-        (Some(0), None, ok) | (None, None, ok @ Some(_)) => {
-            admit(authorizer, fields(&ok.unwrap_or_default().headers))
-        }
+        (Some(0), None, ok) | (None, None, ok @ Some(_)) => admit(authorizer, ok.unwrap_or_default()),
         (Some(0) | None, ..) => Err(CheckError::NoDecision),
         (Some(_), denied, _) => {
             let denied = denied.unwrap_or_default();
@@ -65,22 +82,35 @@ fn fields(options: &[HeaderValueOption]) -> impl Iterator<Item = (&[u8], &[u8])>
     })
 }
 
-fn admit<'a>(
-    authorizer: &Authorizer,
-    fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-) -> Result<CheckAnswer, CheckError> {
-    let mut edits = Vec::new();
-    for (name, value) in fields {
-        if let Some(listed) =
-            authorizer.response_headers.iter().find(|listed| name.eq_ignore_ascii_case(listed.as_bytes()))
-        {
-            if value.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
-                return Err(CheckError::InvalidHeader);
-            }
-            edits.push(HeaderEdit::add(listed.clone(), value));
-        }
+fn admit(authorizer: &Authorizer, ok: OkHttpResponse) -> Result<CheckAnswer, CheckError> {
+    if ok.headers_to_remove.len() + ok.query_parameters_to_remove.len() > MAX_HEADERS {
+        return Err(CheckError::TooManyHeaders);
     }
-    (edits.len() <= MAX_HEADERS).then_some(CheckAnswer::Admit(edits)).ok_or(CheckError::TooManyHeaders)
+    let removed = ok.headers_to_remove.iter().map(|name| name.to_ascii_lowercase());
+    Ok(CheckAnswer::Admit(Admission {
+        request_headers: listed(&authorizer.response_headers, fields(&ok.headers))?,
+        client_headers: listed(&authorizer.client_headers, fields(&ok.response_headers_to_add))?,
+        removed_headers: removed.filter(|name| is_authorizer_header(name)).collect(),
+        removed_parameters: ok.query_parameters_to_remove,
+    }))
+}
+
+/// The fields whose names a policy lists.
+fn listed<'a>(
+    names: &[String],
+    fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+) -> Result<Vec<HeaderField>, CheckError> {
+    let (mut found, lists_all) = (Vec::new(), names.iter().any(|name| name == Authorizer::ANY_HEADER));
+    let is_listed =
+        |name: &[u8]| lists_all || names.iter().any(|listed| name.eq_ignore_ascii_case(listed.as_bytes()));
+    for (name, value) in fields.filter(|(name, _)| is_listed(name)) {
+        if value.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+            return Err(CheckError::InvalidHeader);
+        }
+        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+        found.extend(is_authorizer_header(&name).then(|| (name, value.to_vec())));
+    }
+    (found.len() <= MAX_HEADERS).then_some(found).ok_or(CheckError::TooManyHeaders)
 }
 
 fn refuse<'a>(

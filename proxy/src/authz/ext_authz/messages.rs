@@ -34,6 +34,12 @@ pub(crate) struct DeniedHttpResponse {
 pub(crate) struct OkHttpResponse {
     #[prost(message, repeated, tag = "2")]
     pub(crate) headers: Vec<HeaderValueOption>,
+    #[prost(string, repeated, tag = "5")]
+    pub(crate) headers_to_remove: Vec<String>,
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) response_headers_to_add: Vec<HeaderValueOption>,
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) query_parameters_to_remove: Vec<String>,
 }
 
 #[derive(Message)]

@@ -110,9 +110,20 @@ impl CheckRequest<'_> {
         if !is_origin_form || RequestPath::new(self.request.path()).may_traverse() {
             return Err(CheckError::AmbiguousRequest);
         }
-        let mut out = Vec::with_capacity(INITIAL_BUFFER_BYTES);
-        append(&mut out, &[self.method(), b" ", prefix, target, b" HTTP/1.1\r\nhost: ", host, b"\r\n"]);
-        for lines in self.headers().chunk_by(|one, other| one.0.eq_ignore_ascii_case(other.0)) {
+        let (mut out, mut headers) = (Vec::with_capacity(INITIAL_BUFFER_BYTES), self.headers());
+        let own_path = self.authorizer.path.as_bytes();
+        if self.peers.forwarded.is_some() || !own_path.is_empty() {
+            let original = [
+                ("x-forwarded-host", host),
+                ("x-forwarded-method", self.method()),
+                ("x-forwarded-uri", target),
+            ];
+            headers.retain(|(name, _)| !original.iter().any(|(own, _)| is_same_name(name, own.as_bytes())));
+            headers.extend(original.map(|(name, value)| (name.as_bytes(), value)));
+        }
+        let path = if own_path.is_empty() { target } else { own_path };
+        append(&mut out, &[self.method(), b" ", prefix, path, b" HTTP/1.1\r\nhost: ", host, b"\r\n"]);
+        for lines in headers.chunk_by(|one, other| one.0.eq_ignore_ascii_case(other.0)) {
             out.extend(lowercase(lines[0].0).chain(*b": "));
             joined_value(lines).for_each(|part| out.extend_from_slice(part));
             out.extend_from_slice(b"\r\n");

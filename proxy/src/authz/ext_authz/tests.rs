@@ -6,13 +6,17 @@ use bytes::Bytes;
 use prost::Message;
 use sealane_core::time::Millis;
 use sealane_http::subrequest::Subresponse;
+use sealane_route::access::AuthorizerKind;
 use sealane_route::access::{Authorizer, AuthorizerProtocol};
 
 /// The Service `auth/opa`, which may set `x-user`.
 pub(crate) fn authorizer(protocol: AuthorizerProtocol) -> Authorizer {
     Authorizer {
         service: "auth/opa".parse().unwrap(),
-        is_import: false,
+        kind: AuthorizerKind::Service,
+        path: String::new(),
+        admit_statuses: Vec::new(),
+        client_headers: Vec::new(),
         port: 80,
         protocol,
         timeout: Authorizer::MAX_TIMEOUT,
@@ -36,7 +40,7 @@ pub(crate) fn admitting(headers: &[(&'static str, &'static str)]) -> CheckRespon
     CheckResponse {
         status: Some(Status { code: 0 }),
         denied_response: None,
-        ok_response: Some(OkHttpResponse { headers: options(headers) }),
+        ok_response: Some(OkHttpResponse { headers: options(headers), ..OkHttpResponse::default() }),
     }
 }
 
@@ -59,7 +63,7 @@ pub(crate) fn framed(answer: &CheckResponse) -> Bytes {
 fn decode(grpc_status: Option<u8>, body: Bytes) -> String {
     let response = Subresponse { status: 200, grpc_status, body, ..Subresponse::default() };
     match CheckAnswer::decode(&authorizer(AuthorizerProtocol::Grpc), &response) {
-        Ok(CheckAnswer::Admit(edits)) => format!("admit with {}", edits.len()),
+        Ok(CheckAnswer::Admit(edits)) => format!("admit with {}", edits.request_headers.len()),
         Ok(CheckAnswer::Refuse { status, headers, .. }) => {
             format!("{} with {}", status.as_u16(), headers.len())
         }

@@ -13,6 +13,7 @@ pub(crate) fn token_rule() -> TokenRule {
         audiences: vec!["cart".to_owned()],
         claims: [("scope".to_owned(), vec!["write".to_owned()])].into(),
         key_set: "keys".to_owned(),
+        ..TokenRule::default()
     }
 }
 
@@ -43,7 +44,7 @@ impl Fixture {
     }
 
     async fn check_from(&self, caller: PeerBucket, header: &str, now: Millis) -> Result<(), TokenError> {
-        let mut token = self.verifier.read(header.as_bytes(), now);
+        let mut token = self.verifier.read(Ok(header.trim_start_matches("Bearer ").as_bytes()), now);
         if token.check(&token_rule(), &self.store).is_err() && token.needs_verification() {
             token = self.verifier.verify(token, &self.store, caller, PolicyMode::Enforce).await;
             self.verifications.fetch_add(1, Ordering::Relaxed);
@@ -73,7 +74,7 @@ async fn cached_token_ends_with_its_expiry_or_its_key_and_vouches_for_no_other()
     let longer = bearer(&key, "write", 9000);
     let forged = format!("{}.{}", longer.rsplit_once('.').unwrap().0, header.rsplit_once('.').unwrap().1);
     assert_eq!(proxy.check(&forged, NOW).await, Err(TokenError::Signature));
-    let mut upgrade = proxy.verifier.read(header.as_bytes(), NOW);
+    let mut upgrade = proxy.verifier.read(Ok(header.trim_start_matches("Bearer ").as_bytes()), NOW);
     let of_other_namespace = TokenRule { key_set: "other".to_owned(), ..token_rule() };
     assert!(
         upgrade.check(&of_other_namespace, &proxy.store).is_err()

@@ -81,7 +81,7 @@ impl SnapshotBuilder {
             router,
             request_limiter: request_limiter(&gateway.settings, last_snapshot),
             settings: gateway.settings.clone(),
-            trusted: gateway.trusted.clone(),
+            trust: gateway.trust.clone(),
             is_missing: gateway.is_missing,
             is_drained: items.is_drained,
             ports,

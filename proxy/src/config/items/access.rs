@@ -39,5 +39,6 @@ fn deny_all(error: InvalidMessage) -> AccessTable {
         name: "(invalid)".to_owned(),
         mode: PolicyMode::Enforce,
         rules: vec![AccessRule::deny_all()],
+        route: None,
     }])
 }

@@ -6,8 +6,8 @@ use crate::tls::public::certified_key;
 use imbl::OrdMap;
 use rustls::sign::CertifiedKey;
 use sealane_core::name::ServiceKey;
-use sealane_core::net::cidr::Cidr;
 use sealane_ingress::config::{BackendTls, GatewayConfig, Listener, VirtualHost, VirtualHostKey};
+use sealane_ingress::peer_trust::PeerTrust;
 use sealane_ingress::router::{HostTables, index_tables};
 use sealane_ingress::settings::IngressSettings;
 use sealane_proto::InvalidMessage;
@@ -49,7 +49,7 @@ type HostItem = Item<HostMessage, Result<HostTables, InvalidMessage>>;
 pub(crate) struct GatewayItem {
     pub(crate) listeners: Arc<[Listener]>,
     pub(crate) settings: IngressSettings,
-    pub(crate) trusted: Vec<Cidr>,
+    pub(crate) trust: PeerTrust,
     pub(crate) is_missing: bool,
 }
 
@@ -229,13 +229,12 @@ fn with_settings_of(previous: Option<&IngressItems>, message: &[u8]) -> Result<V
 
 fn gateway(message: &[u8]) -> Result<GatewayItem, InvalidMessage> {
     let config: GatewayConfig = json(message, "ingress.gateway")?;
-    let trusted: Result<_, _> =
-        config.settings.trusted_proxies.iter().map(|text| text.parse::<Cidr>()).collect();
-    let trusted = trusted.map_err(|_| InvalidMessage::new("trustedProxies", "must contain only CIDRs"))?;
+    let trust =
+        PeerTrust::new(&config.settings).map_err(|error| InvalidMessage::new(&error.field, error.reason))?;
     Ok(GatewayItem {
         listeners: config.listeners.into(),
         settings: config.settings,
-        trusted,
+        trust,
         is_missing: config.is_missing,
     })
 }

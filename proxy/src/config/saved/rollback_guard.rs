@@ -64,6 +64,7 @@ fn deny_all(delta: &mut wire::ProxyDelta) {
         mode: wire::AccessMode::Enforce.into(),
         rules: vec![wire::AccessRule { deny: Some(wire::DenyAction::default()), ..Default::default() }],
         required_features: vec![FEATURE_DENY_RULES.to_owned()],
+        route: None,
     }];
     // The exports must differ from those of the next agent, because an unchanged export is not built again.
     for item in &mut delta.upserts {

@@ -6,10 +6,10 @@ use crate::tls::public::ListenerTls;
 use imbl::OrdMap;
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
-use sealane_core::net::cidr::Cidr;
 use sealane_http::RequestLimiter;
 use sealane_ingress::config::{ClientValidation, Listener, ListenerProtocol};
-use sealane_ingress::router::Router;
+use sealane_ingress::peer_trust::PeerTrust;
+use sealane_ingress::router::{ListenerRoutes, Router};
 use sealane_ingress::settings::IngressSettings;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,8 +26,7 @@ pub(crate) struct IngressSnapshot {
     pub(crate) settings: IngressSettings,
     /// Counts the requests in flight. The pointer changes only with its limits.
     pub(crate) request_limiter: Arc<RequestLimiter>,
-    /// The peers whose forwarded headers and PROXY headers are believed.
-    pub(crate) trusted: Vec<Cidr>,
+    pub(crate) trust: PeerTrust,
     /// Whether the agent serves no such Gateway.
     pub(crate) is_missing: bool,
     /// Whether the cluster is drained with `--gateways`. Only the health check depends on it.
@@ -47,9 +46,23 @@ pub(crate) struct IngressSnapshot {
 }
 
 impl IngressSnapshot {
-    /// Whether a peer is a trusted proxy.
-    pub(crate) fn trusts(&self, peer: IpAddr) -> bool {
-        self.trusted.iter().any(|range| range.contains(peer))
+    /// The listener that a server name selects. A load balancer that encrypts again often sends none of the Gateway's names, so a
+    /// trusted one gets any HTTPS listener of the port. Its requests are then routed by their hosts.
+    pub(crate) fn handshake_listener(
+        &self,
+        port: u16,
+        server_name: &str,
+        peer: IpAddr,
+    ) -> Option<&ListenerRoutes> {
+        self.router.listener(port, server_name).or_else(|| {
+            let is_usable = |it: &&Listener| {
+                it.port == port && it.protocol == ListenerProtocol::Https && self.can_serve(it)
+            };
+            let candidates = self.trust.forwarded_headers.contains(peer).then_some(self.listeners.iter())?;
+            let listener =
+                candidates.filter(is_usable).min_by_key(|listener| listener.client_validation.is_some())?;
+            self.router.listener(port, listener.hostname.as_str())
+        })
     }
 
     /// Whether a listener has the certificate that it needs.

@@ -6,6 +6,7 @@ use crate::context::ProxyContext;
 use crate::telemetry::requests::EdgeRef;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_http::{ProxyError, ProxyErrorKind};
+use sealane_ingress::route_policies::GatewayAccess;
 use sealane_route::access::{Denial, OutsideClient, RequestDecision};
 use std::net::IpAddr;
 
@@ -42,7 +43,9 @@ impl ConnectionAccess {
     }
 
     fn decide(&self, context: &ProxyContext) -> RequestDecision {
-        context.current.load().own_access.table().decide_outside_connection(&self.client, self.port)
+        GatewayAccess::new(&context.current.load().own_access.table())
+            .own
+            .decide_outside_connection(&self.client, self.port)
     }
 }
 

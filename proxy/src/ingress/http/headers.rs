@@ -6,7 +6,10 @@ use http::HeaderName;
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::codec::matches_name;
 use sealane_http::{HeaderEdit, RequestFields, RequestPlan};
-use sealane_ingress::forwarded::{ClientOrigin, FORWARDED_FOR, FORWARDED_PROTO, TRUSTED_PROXY_HEADERS};
+use sealane_ingress::forwarded::{
+    ClientOrigin, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP,
+    TRUSTED_PROXY_HEADERS,
+};
 use sealane_ingress::request::NormalizedRequest;
 use sealane_route::matches::RouteRequest;
 use std::borrow::Cow;
@@ -14,6 +17,8 @@ use std::sync::LazyLock;
 
 /// These are removed from the requests of trusted proxies too.
 const OWNED_HEADERS: [&str; 4] = [IDENTITY_HEADER, DEPTH_HEADER, FORWARDED_FOR, FORWARDED_PROTO];
+
+const MAX_ADDED_HEADERS: usize = 5;
 
 /// With these, a client could make every proxy and application on the request's path record spans.
 const TRACE_HEADERS: [&str; 4] = ["traceparent", "tracestate", "b3", "x-b3-*"];
@@ -62,6 +67,10 @@ pub(super) struct SanitizedRequest<'a, R> {
     pub(super) normalized: NormalizedRequest<'a, R>,
     pub(super) head: &'a dyn RequestFields,
     pub(super) origin: &'a ClientOrigin,
+    /// The port that the client connected to.
+    pub(super) port: &'a str,
+    /// Whether the peer is an HTTP proxy whose forwarded headers are believed.
+    pub(super) is_from_proxy: bool,
     pub(super) protected: &'static [HeaderName],
 }
 
@@ -70,21 +79,40 @@ impl<R: RouteRequest> SanitizedRequest<'_, R> {
         self.protected.iter().any(|protected| matches_name(name, protected.as_ref()))
     }
 
-    fn added_headers(&self) -> [(&'static str, &[u8]); 2] {
-        [
+    /// A trusted proxy's own values for the host, the port and the real IP stay.
+    fn added_headers(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
+        let owned = [
             (FORWARDED_FOR, self.origin.forwarded_for.as_bytes()),
             (FORWARDED_PROTO, self.origin.scheme().as_bytes()),
-        ]
+        ];
+        let others = [
+            (FORWARDED_HOST, self.normalized.authority()),
+            (FORWARDED_PORT, self.port.as_bytes()),
+            (REAL_IP, self.origin.real_ip().as_bytes()),
+        ];
+        let is_missing = |name| !self.is_from_proxy || self.normalized.header(name).is_none();
+        owned
+            .into_iter()
+            .chain(others.into_iter().filter(move |(name, value)| !value.is_empty() && is_missing(name)))
     }
+}
 
-    /// Adds the edits that turn the client's request into this one, once its protected headers are removed.
-    pub(super) fn write_edits(&self, plan: &mut RequestPlan) {
+/// Turns the client's request into the one that the filters see.
+pub(super) trait Sanitize {
+    /// Adds the edits, and returns the headers that must be removed before them.
+    fn write_edits(&self, plan: &mut RequestPlan) -> &'static [HeaderName];
+}
+
+impl<R: RouteRequest> Sanitize for SanitizedRequest<'_, R> {
+    fn write_edits(&self, plan: &mut RequestPlan) -> &'static [HeaderName] {
         plan.target = self.normalized.changed_target().map(<[u8]>::to_vec);
         if self.head.overrides_host_header() {
             plan.host =
                 self.normalized.header("host").map(|host| String::from_utf8_lossy(&host).into_owned());
         }
+        plan.request_edits.reserve(MAX_ADDED_HEADERS);
         plan.request_edits.extend(self.added_headers().map(|(name, value)| HeaderEdit::add(name, value)));
+        self.protected
     }
 }
 
@@ -102,10 +130,11 @@ impl<R: RouteRequest> RouteRequest for SanitizedRequest<'_, R> {
     }
 
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        if !self.is_protected(name.as_bytes()) {
-            return self.normalized.header(name);
+        let sent = if self.is_protected(name.as_bytes()) { None } else { self.normalized.header(name) };
+        if sent.is_some() || !name.starts_with("x-") {
+            return sent;
         }
-        self.added_headers().into_iter().find(|(added, _)| *added == name).map(|(_, value)| value.into())
+        self.added_headers().find(|(added, _)| *added == name).map(|(_, value)| value.into())
     }
 }
 

@@ -2,12 +2,15 @@
 
 use super::{
     FIXED_HEADER_LEN, MAX_PAYLOAD_LEN, PROXY_V2_SIGNATURE, ProxyHeaderSource, parse_fixed_header,
-    parse_source,
+    parse_source, parse_v1,
 };
 use std::net::{IpAddr, SocketAddr};
 
 /// Panics if the parser exceeds its length limit, rejects a complete payload, or returns a client that does not round-trip.
 pub(crate) fn check(bytes: &[u8]) {
+    if let Some(ProxyHeaderSource::Client(client)) = parse_v1(bytes) {
+        assert_eq!(read(&header(client)), Some(ProxyHeaderSource::Client(client)));
+    }
     let Some((head, rest)) = bytes.split_first_chunk::<FIXED_HEADER_LEN>() else { return };
     let Ok((_, length)) = parse_fixed_header(head) else { return };
     assert!(length <= MAX_PAYLOAD_LEN, "it asks for {length} bytes");

@@ -2,7 +2,7 @@
 
 use sealane_balance::hash::stable_hash;
 use sealane_http::HeaderEdit;
-use sealane_route::matches::RouteRequest;
+use sealane_route::matches::{RouteRequest, cookie_values};
 use sealane_route::policy::{Affinity, SessionCookie};
 
 #[derive(Default)]
@@ -12,25 +12,29 @@ pub(super) struct RequestAffinity {
     pub(super) session: Option<Box<Session>>,
 }
 
-/// The cookie's value is a random hash and the pod's id, in hexadecimal. A forged value can only select among the pods that the
-/// request may use anyway.
+/// The most pods that one cookie names.
+const MAX_SESSION_PODS: usize = 8;
+const HEX_DIGITS: usize = 16;
+
+/// The cookie's value is a random hash and the ids of pods, in hexadecimal. Services under one host may share the cookie's name, so it
+/// has a pod of each, the latest first. A forged value can only select among the pods that the request may use anyway.
 pub(super) struct Session {
     cookie: SessionCookie,
-    /// The pod that the request's cookie names.
+    pods: Vec<u64>,
+    /// The one of them that the request's backend has.
     pod: Option<u64>,
 }
 
 /// The first value of a cookie that `parse` accepts.
 fn cookie<T>(request: &impl RouteRequest, name: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
-    let header = request.header("cookie")?;
-    header
-        .split(|byte| *byte == b';')
-        .find_map(|pair| parse(pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=")?))
+    cookie_values(&request.header("cookie")?, name).find_map(parse)
 }
 
-fn parse_session(value: &[u8]) -> Option<(u64, u64)> {
-    let value = u128::from_str_radix(str::from_utf8(value).ok().filter(|text| text.len() == 32)?, 16).ok()?;
-    Some(((value >> 64) as u64, value as u64))
+fn parse_session(value: &[u8]) -> Option<(u64, Vec<u64>)> {
+    let (numbers, []) = value.as_chunks::<HEX_DIGITS>() else { return None };
+    let parse = |digits: &[u8; HEX_DIGITS]| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
+    let numbers: Vec<u64> = numbers.iter().take(1 + MAX_SESSION_PODS).map(parse).collect::<Option<_>>()?;
+    numbers.split_first().filter(|(_, pods)| !pods.is_empty()).map(|(hash, pods)| (*hash, pods.to_vec()))
 }
 
 impl RequestAffinity {
@@ -40,8 +44,10 @@ impl RequestAffinity {
         client_hash: impl Fn() -> u64,
     ) -> Self {
         if let Some(settings) = &affinity.session_cookie {
-            let (hash, pod) = cookie(request, &settings.name, parse_session).unzip();
-            let session = Some(Box::new(Session { cookie: settings.clone(), pod }));
+            let (hash, pods) = cookie(request, &settings.name, parse_session).unzip();
+            let pods = pods.unwrap_or_default();
+            let session =
+                Some(Box::new(Session { cookie: settings.clone(), pod: pods.first().copied(), pods }));
             return RequestAffinity { hash: Some(hash.unwrap_or_else(rand::random)), session };
         }
         let hash = match (&affinity.cookie, &affinity.header) {
@@ -61,19 +67,25 @@ impl RequestAffinity {
         self.session.as_ref()?.pod
     }
 
+    /// Selects the session's pod among those of the request's backend. If the backend has none of them, the hash selects one.
+    pub(super) fn select_pod(&mut self, is_of_backend: impl Fn(u64) -> bool) {
+        if let Some(session) = self.session.as_deref_mut().filter(|session| session.pods.len() > 1) {
+            session.pod = session.pods.iter().copied().find(|pod| is_of_backend(*pod)).or(session.pod);
+        }
+    }
+
     /// Lets the session begin anew, so that the response binds it to another pod.
     pub(super) fn leave_pod(&mut self) {
         self.session.iter_mut().for_each(|session| session.pod = None);
     }
 
-    /// The header that binds the session to a pod.
-    pub(super) fn set_cookie(&self, pod: u64) -> Option<HeaderEdit> {
-        let SessionCookie { name, max_age_seconds, secure } = &self.session.as_ref()?.cookie;
-        let max_age = max_age_seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-        let (hash, secure) = (self.hash?, if *secure { "; Secure" } else { "" });
-        Some(HeaderEdit::add(
-            "Set-Cookie",
-            format!("{name}={hash:016x}{pod:016x}; Path=/; HttpOnly{max_age}{secure}"),
-        ))
+    /// The header that binds the session to a pod, instead of the backend's others.
+    pub(super) fn set_cookie(&self, pod: u64, is_of_backend: impl Fn(u64) -> bool) -> Option<HeaderEdit> {
+        let Session { cookie, pods, .. } = self.session.as_deref()?;
+        let others = pods.iter().copied().filter(|other| !is_of_backend(*other)).take(MAX_SESSION_PODS - 1);
+        let value = String::from_iter(
+            [self.hash?, pod].into_iter().chain(others).map(|number| format!("{number:016x}")),
+        );
+        Some(HeaderEdit::add("Set-Cookie", cookie.header_value(&value)))
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! The check has the identity of the pod that the policy protects. A gateway uses that pod's delegated identity, and never its own.
 
+mod in_pod;
+
 use super::dispatch::OutboundDispatch;
 use super::selector::RequestBackend;
 use super::{DelegatedClient, HttpClient};
@@ -15,10 +17,11 @@ use crate::context::ProxyContext;
 use crate::identity::{DelegatedCertCache, DelegatedCertError};
 use crate::outbound::call::DelegatedCaller;
 use crate::outbound::endpoint_watch;
+use in_pod::InPodDispatch;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_http::ProxyError;
 use sealane_http::subrequest::Subrequest;
-use sealane_route::access::Authorizer;
+use sealane_route::access::{Authorizer, AuthorizerKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
@@ -34,6 +37,8 @@ pub(crate) enum AuthorizerError {
     NoPort(ServiceKey, u16),
     #[error("a gateway asks an authorizer of another namespace only with mTLS: mesh the pods of {0}")]
     PlaintextToOtherNamespace(ServiceKey),
+    #[error("a gateway cannot reach an authorizer inside a pod: mesh that pod")]
+    InOtherPod,
     #[error("the gateway cannot identify the called pod: {0}")]
     UnknownPod(#[from] UnknownSource),
     #[error("the gateway has no certificate for the called pod: {0}")]
@@ -61,7 +66,14 @@ impl AuthorizerClient<'_> {
     ) -> Result<CheckAnswer, AuthorizerError> {
         let (context, service, deadline) =
             (self.context, authorizer.service.clone(), Instant::now() + authorizer.timeout);
-        if authorizer.is_import {
+        if authorizer.kind == AuthorizerKind::Pod {
+            // Only an east-west gateway has no workload's identity, and its loopback is not the protected pod's.
+            context.identity.current().spiffe_id.caller().ok_or(AuthorizerError::InOtherPod)?;
+            let mut dispatch = InPodDispatch::new(context, authorizer.port);
+            let response = Box::pin(request.send(context.http_limits, deadline, &mut dispatch)).await;
+            return Ok(CheckAnswer::decode(&authorizer, &response.map_err(AuthorizerError::Call)?)?);
+        }
+        if authorizer.kind == AuthorizerKind::ServiceImport {
             let (destination, _) = resolve(&context.current.load(), &authorizer)?;
             // The watch outlives the check. If the wait uses up the time, the call fails with its own timeout.
             let _ = Box::pin(timeout_at(deadline, endpoint_watch::acquire(context, &destination))).await;
@@ -120,7 +132,7 @@ fn resolve(
     authorizer: &Authorizer,
 ) -> Result<(OutboundDestination, RequestBackend), AuthorizerError> {
     let (service, port) = (authorizer.service.clone(), authorizer.port);
-    let destination = match authorizer.is_import {
+    let destination = match authorizer.kind == AuthorizerKind::ServiceImport {
         true if snapshot.outbound.contains_key(&service) => {
             OutboundDestination::Import(ImportPort { service, port })
         }

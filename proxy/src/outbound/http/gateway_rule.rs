@@ -85,7 +85,8 @@ impl GatewayRule<'_> {
         let (mut decision, rule, sticky) =
             (self.begin(plan, dispatch), self.matched.rule, self.sticky_backend());
         let address_hash = || client_hash(self.client, None);
-        let shared_affinity = sticky.as_deref().and_then(PortRouting::affinity);
+        let shared_affinity =
+            rule.session_persistence.as_deref().or(sticky.as_deref().and_then(PortRouting::affinity));
         if let Some(affinity) = shared_affinity {
             decision.affinity = RequestAffinity::of(affinity, request, address_hash);
         }
@@ -101,7 +102,10 @@ impl GatewayRule<'_> {
             let without_policy =
                 || RequestPolicy::is_needed_by(rule).then(|| PortRouting::without_policy(port));
             if let Some(routing) = port.routing.clone().or_else(without_policy) {
-                if let Some(own) = routing.affinity().filter(|own| Some(*own) != shared_affinity) {
+                if let Some(own) = routing
+                    .affinity()
+                    .filter(|own| rule.session_persistence.is_none() && Some(*own) != shared_affinity)
+                {
                     decision.affinity = RequestAffinity::of(own, request, address_hash);
                 }
                 decision.apply_policy(&routing, Some(rule));

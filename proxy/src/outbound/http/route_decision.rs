@@ -19,7 +19,7 @@ use sealane_http::{
 use sealane_route::filter::{CorsDecision, DialledOrigin, Filters, HeaderModifier, Redirect};
 use sealane_route::kind::ObjectKind;
 use sealane_route::matcher::{MatchedRule, RouteMatcher};
-use sealane_route::matches::RouteRequest;
+use sealane_route::matches::{RouteRequest, without_query_parameters};
 use sealane_route::policy::{GRPC_UNAVAILABLE, grpc_code};
 use sealane_route::table::{ActivePolicy, Backend, Rule};
 use std::sync::Arc;
@@ -217,8 +217,14 @@ impl RouteDecision {
         if let Some(rewrite) = &filters.rewrite {
             let plan = self.plan();
             plan.host = rewrite.hostname.clone().or(plan.host.take());
-            plan.target =
-                rewrite.path.as_ref().map(|path| path.apply(&matched.path, request)).or(plan.target.take());
+            if let Some(target) = rewrite.path.as_ref().map(|path| path.apply(&matched.path, request)) {
+                let removed = &plan.removed_parameters;
+                plan.target = Some(if removed.is_empty() {
+                    target
+                } else {
+                    without_query_parameters(&target, removed)
+                });
+            }
         }
         for mirror in
             filters.mirrors.iter().filter(|mirror| rand::random_range(0..1_000_000) < mirror.per_million)

@@ -192,6 +192,8 @@ impl<'a> ServiceSelector<'a> {
         }
         if by_policy.hash.is_some() {
             self.affinity = by_policy;
+            self.affinity
+                .select_pod(|pod| self.port.as_ref().is_some_and(|port| port.cluster_of_pod(pod).is_some()));
         }
         self.pick_cluster_group();
     }
@@ -356,6 +358,10 @@ impl EndpointSelector for ServiceSelector<'_> {
         self.protocol
     }
 
+    fn has_tls_backend(&self) -> bool {
+        self.port.as_ref().is_some_and(|port| port.backend_tls.is_some())
+    }
+
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
         self.policy.as_mut().map_or(Poll::Ready(Ok(())), |policy| policy.poll_ready(cx))
     }
@@ -471,7 +477,7 @@ impl EndpointSelector for ServiceSelector<'_> {
         if self.affinity.session_pod().is_some_and(stays) {
             return None;
         }
-        self.affinity.set_cookie(reached.pod)
+        self.affinity.set_cookie(reached.pod, |pod| port.cluster_of_pod(pod).is_some())
     }
 
     #[inline]

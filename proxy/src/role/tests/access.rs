@@ -8,7 +8,7 @@ use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 /// Adds an access policy to a target, which allows only callers from `namespace`.
 fn with_policy(target: TargetItem, mode: PolicyMode, namespace: &str) -> TargetItem {
     let rules = vec![AccessRule { namespaces: vec![namespace.to_owned()], ..AccessRule::default() }];
-    let policy = AccessPolicy { name: format!("shop/only-{namespace}"), mode, rules };
+    let policy = AccessPolicy::new(format!("shop/only-{namespace}"), mode, rules);
     TargetItem { access: [policy].into_iter().collect(), ..target }
 }
 
@@ -41,7 +41,7 @@ async fn denial_names_the_pods_port_if_a_rule_lists_only_another() {
     let app = greeting_app("secret").await;
     let mut chain = ProxyChain::to(app).await;
     let rules = vec![AccessRule { ports: vec![80], ..AccessRule::default() }];
-    let policy = AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Enforce, rules };
+    let policy = AccessPolicy::new("shop/cart", PolicyMode::Enforce, rules);
     let closed = TargetItem { access: [policy].into_iter().collect(), ..target(ENDPOINT, None, app) };
     chain.server.apply(vec![inbound(vec![closed], &["east"])]);
     assert!(read_response(chain.entry).await.is_err());

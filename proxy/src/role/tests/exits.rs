@@ -60,6 +60,7 @@ impl Exits {
             name: "shop/exit".to_owned(),
             mode: PolicyMode::Enforce,
             rules: vec![rule],
+            route: None,
         };
         let access = rule.map(policy).into_iter().collect();
         let exit = Some(Arc::new(ExitConfig::from_wire(exit.clone(), &service(), false).unwrap()));

@@ -9,7 +9,7 @@ use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 /// The export of an application that requires the policy `shop-only`.
 fn requiring(mut target: TargetItem, is_missing: bool) -> ConfigItem {
     let rules = vec![AccessRule { namespaces: vec!["shop".to_owned()], ..AccessRule::default() }];
-    let policy = AccessPolicy { name: "shop/shop-only".to_owned(), mode: PolicyMode::Enforce, rules };
+    let policy = AccessPolicy::new("shop/shop-only", PolicyMode::Enforce, rules);
     target.access = (!is_missing).then_some(policy).into_iter().collect();
     let ConfigItem::Inbound(item) = with_sessions(inbound(vec![target], &["east", "west"])) else {
         unreachable!()

@@ -44,7 +44,7 @@ fn gateway_api_gateway_suite_passes() {
         tools::ready(&PROGRAMS).await?;
         let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
         let values = tempfile::NamedTempFile::new()?;
-        std::fs::write(&values, json!({"ingress": {"namespaces": ["*"]}}).to_string())?;
+        std::fs::write(&values, json!({"ingress": {"namespaces": ["*"], "lingerSeconds": 5}}).to_string())?;
         let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];
         let product = Product { values, ..Product::of_this_build().await? };
         let environment = Environment::prepared(env_dir, &plans, &product).await?;

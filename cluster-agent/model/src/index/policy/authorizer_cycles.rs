@@ -7,6 +7,7 @@ use super::{IndexedPolicy, PodMtlsMode, PolicyKey};
 use crate::index::{AffectedKeys, ClusterIndex};
 use sealane_core::model::service::Protocol;
 use sealane_core::name::ServiceKey;
+use sealane_route::access::AuthorizerKind;
 use sealane_route::access::{Authorizer, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,8 +57,9 @@ type CallGraph<'a> = BTreeMap<Target<'a>, BTreeSet<Edge<'a>>>;
 /// A policy's authorizers, with the positions of their rules.
 fn authorizers(policy: &IndexedPolicy) -> impl Iterator<Item = (usize, Target<'_>)> {
     policy.rules().iter().enumerate().filter_map(|(at, rule)| {
-        let Authorizer { service, is_import, port, .. } = rule.authorizer.as_deref()?;
-        Some((at, Target { service, is_import: *is_import, port: *port }))
+        let Authorizer { service, kind, port, .. } = rule.authorizer.as_deref()?;
+        let target = Target { service, is_import: *kind == AuthorizerKind::ServiceImport, port: *port };
+        (*kind != AuthorizerKind::Pod).then_some((at, target))
     })
 }
 

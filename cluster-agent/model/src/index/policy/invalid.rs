@@ -33,13 +33,13 @@ impl IndexedPolicy {
 
     /// Makes the policy deny every caller, whatever other policies allow.
     pub fn deny_all(&mut self, key: &PolicyKey, mode: PolicyMode) {
-        self.fail_closed(AccessPolicy { name: key.to_string(), mode, rules: vec![AccessRule::deny_all()] });
+        self.fail_closed(AccessPolicy::new(key, mode, vec![AccessRule::deny_all()]));
     }
 
     /// Replaces the rules of a policy that has errors.
     pub(super) fn invalidate(&mut self, key: &PolicyKey, mode: PolicyMode, may_hold_deny: bool) {
         let rules = Vec::from_iter(may_hold_deny.then(AccessRule::deny_all));
-        self.fail_closed(AccessPolicy { name: key.to_string(), mode, rules });
+        self.fail_closed(AccessPolicy::new(key, mode, rules));
     }
 
     fn fail_closed(&mut self, access: AccessPolicy) {

@@ -16,11 +16,13 @@ pub enum KeySource {
     },
     /// A URL that the policy names.
     Uri {
-        /// An https URL.
+        /// An https URL, or the http URL of a Service.
         uri: String,
         /// The CA certificates for the server, in PEM; `None` for the public CAs.
         ca_bundle: Option<String>,
     },
+    /// The agent's API server, which signs ServiceAccount tokens.
+    Cluster,
     /// The policy itself.
     Inline {
         /// The usable public keys, as JSON.
@@ -34,6 +36,7 @@ impl KeySource {
         let source = match self {
             KeySource::Discovery { issuer, ca_bundle } => json!(["discovery", issuer, ca_bundle]),
             KeySource::Uri { uri, ca_bundle } => json!(["uri", uri, ca_bundle]),
+            KeySource::Cluster => json!(["cluster"]),
             KeySource::Inline { jwks } => json!(["inline", String::from_utf8_lossy(jwks)]),
         };
         HEXLOWER.encode(&sealane_trust::sha256(format!("{namespace}{source}").as_bytes()))

@@ -63,7 +63,7 @@ impl IndexedPolicy {
         let rules = spec.rules.map(|rules| rule_parser.parse_all(&rules, &mut errors));
         errors.extend(unknown);
         let found = [object.header_flaws, misplaced, describe_spec_errors(errors)].concat();
-        let access = |rules| AccessPolicy { name: key.to_string(), mode, rules };
+        let access = |rules| AccessPolicy::new(&key, mode, rules);
         let mut policy = IndexedPolicy {
             target,
             selector,

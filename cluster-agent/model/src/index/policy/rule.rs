@@ -1,14 +1,17 @@
 //! Checks the values of an AccessPolicy's rules, and makes the rules that a proxy gets.
 
 use super::KeySource;
-use super::authorizer::parse_authorizer;
+use super::authorizer::{header_name, parse_authorizer};
 use super::token::parse_token;
 use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
-use sealane_route::access::{AccessRule, PathPattern, RuleAction, TokenRule, is_method};
+use sealane_route::access::AuthorizerKind;
+use sealane_route::access::{AccessRule, HeaderMatch, PathPattern, RuleAction, TokenRule, is_method};
 use sealane_route::hostname::HostPattern;
-use sealane_route::spec::{AccessRuleSpec, FieldPath, MAX_LIST_ITEMS, TokenSpec, ValueError};
+use sealane_route::spec::{
+    AccessRuleSpec, FieldPath, HeaderMatchSpec, MAX_LIST_ITEMS, TokenSpec, ValueError,
+};
 use sealane_route::validation::SpecError;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -17,6 +20,7 @@ use std::sync::Arc;
 /// The most key sources of one policy. The agent fetches each, and sends it to every proxy that the policy applies to.
 const MAX_KEY_SOURCES: usize = 16;
 const MAX_IDENTITY_BYTES: usize = 2048;
+const MAX_HEADER_VALUE_BYTES: usize = 512;
 
 /// Parses the rules of one policy, and collects the key sources of their tokens.
 pub(super) struct RuleParser<'a> {
@@ -58,7 +62,11 @@ impl<'a> RuleParser<'a> {
         if let Some(http) = &spec.http {
             let path = path.field("http");
             let rule = self.conditions(&path, http)?;
-            return self.check_http(&path, rule, "needs methods or paths, or a token or an authorizer");
+            return self.check_http(
+                &path,
+                rule,
+                "needs methods or paths, or headers, a token or an authorizer",
+            );
         }
         self.nonempty_conditions(
             path,
@@ -117,6 +125,7 @@ impl<'a> RuleParser<'a> {
             ports,
             methods,
             paths,
+            headers,
             token,
             authorizer,
             http: _,
@@ -145,11 +154,22 @@ impl<'a> RuleParser<'a> {
             ports: ports.iter().map(|port| port.0).collect(),
             methods: path.parse_each("methods", methods, method)?,
             paths: path.parse_each("paths", paths, PathPattern::parse)?,
+            headers: headers
+                .iter()
+                .enumerate()
+                .map(|(at, spec)| header_match(&path.field("headers").item(at), spec))
+                .collect::<Result<_, _>>()?,
             token: token.as_ref().map(|token| self.token(&path.field("token"), token)).transpose()?,
             authorizer: authorizer
                 .as_ref()
                 .map(|spec| {
-                    parse_authorizer(&path.field("authorizer"), spec, self.namespace, self.policy_created)
+                    let is_in_gateway = self.is_for_gateway && spec.kind == Some(AuthorizerKind::Pod);
+                    let path = path.field("authorizer");
+                    path.forbid(
+                        &[("kind", is_in_gateway)],
+                        "cannot be Pod at a Gateway, whose pods run only the proxy",
+                    )?;
+                    parse_authorizer(&path, spec, self.namespace, self.policy_created)
                 })
                 .transpose()?
                 .map(Arc::new),
@@ -195,6 +215,23 @@ pub(super) fn address_range(text: &str) -> Result<Cidr, ValueError> {
     (range.network() == range.network().to_canonical())
         .then_some(range)
         .ok_or(ValueError::Expected("written as an IPv4 range"))
+}
+
+fn header_match(path: &FieldPath, spec: &HeaderMatchSpec) -> Result<HeaderMatch, SpecError> {
+    let HeaderMatchSpec { name, values, not_values } = spec;
+    let name = path.parse("name", name.as_deref(), header_name)?;
+    if values.is_empty() && not_values.is_empty() {
+        return Err(path.error("needs values or notValues; write [\"*\"] for any value"));
+    }
+    let value = |text: &str| {
+        let fits = (1..=MAX_HEADER_VALUE_BYTES).contains(&text.len());
+        fits.then(|| text.to_owned()).ok_or(ValueError::Length(MAX_HEADER_VALUE_BYTES))
+    };
+    Ok(HeaderMatch {
+        name: name.ok_or_else(|| path.missing("name", "name a header"))?,
+        values: path.parse_each("values", values, value)?,
+        not_values: path.parse_each("notValues", not_values, value)?,
+    })
 }
 
 fn method(text: &str) -> Result<String, ValueError> {

@@ -1,4 +1,4 @@
-//! What an AccessPolicy applies to: pods, or a Gateway or an exit in its own namespace.
+//! What an AccessPolicy applies to: pods, or a Gateway, a route or an exit in its own namespace.
 //!
 //! An invalid policy applies to everything that its author may have meant, so that it fails closed.
 
@@ -7,6 +7,7 @@ use crate::index::ClusterIndex;
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::text::is_likely_typo;
 use sealane_route::access::AccessTable;
+use sealane_route::kind::ObjectKind;
 use sealane_route::object::GATEWAY_GROUP;
 use sealane_route::spec::{FieldPath, GATEWAY_CLIENT_FIELDS, TargetRef};
 use sealane_route::validation::SpecError;
@@ -22,11 +23,20 @@ pub enum PolicyTarget {
     Pods,
     /// The Gateway with this name.
     Gateway(String),
+    /// The requests that Gateways match to a route.
+    Route {
+        /// HTTPRoute or GRPCRoute.
+        kind: ObjectKind,
+        /// The route's name.
+        name: String,
+        /// The name of one rule.
+        rule: Option<String>,
+    },
     /// The ForeignService of the type `External` with this name.
     Exit(String),
-    /// All Gateways and exits of its namespace.
+    /// All Gateways, routes and exits of its namespace.
     AllGateways,
-    /// The pods that its selector matches, and all Gateways and exits of its namespace.
+    /// The pods that its selector matches, and all Gateways, routes and exits of its namespace.
     PodsAndGateways,
 }
 
@@ -37,10 +47,15 @@ impl PolicyTarget {
         let reference = &spec["targetRef"];
         let kind = reference["kind"].as_str().unwrap_or_default().to_lowercase();
         let [is_gateway, is_exit] = ["gateway", "foreignservice"].map(|name| is_likely_typo(&kind, name));
+        let route_kind = reference["kind"].as_str().and_then(ObjectKind::parse).filter(|kind| kind.is_http());
         match reference["name"].as_str().filter(|name| is_target_name(name)) {
             _ if !has_gateway_key(spec) => PolicyTarget::Pods,
-            _ if !(is_gateway || is_exit) || spec.get("podSelector").is_some() => {
+            _ if !(is_gateway || is_exit || route_kind.is_some()) || spec.get("podSelector").is_some() => {
                 PolicyTarget::PodsAndGateways
+            }
+            Some(name) if let Some(kind) = route_kind => {
+                let rule = reference["sectionName"].as_str().map(str::to_owned);
+                PolicyTarget::Route { kind, name: name.to_owned(), rule }
             }
             Some(name) if is_exit => PolicyTarget::Exit(name.to_owned()),
             Some(name) => PolicyTarget::Gateway(name.to_owned()),
@@ -83,6 +98,15 @@ impl PolicyTarget {
     pub fn union(&self, other: &PolicyTarget) -> PolicyTarget {
         match self == other {
             true => self.clone(),
+            false
+                if let (
+                    Self::Route { kind, name, .. },
+                    Self::Route { kind: other_kind, name: other_name, .. },
+                ) = (self, other)
+                    && (kind, name) == (other_kind, other_name) =>
+            {
+                PolicyTarget::Route { kind: *kind, name: name.clone(), rule: None }
+            }
             false if self.has_pods() || other.has_pods() => PolicyTarget::PodsAndGateways,
             false => PolicyTarget::AllGateways,
         }
@@ -99,7 +123,7 @@ fn has_gateway_key(value: &Value) -> bool {
         // Labels and claims may have any name.
         Value::Object(fields) => fields
             .iter()
-            .filter(|(key, _)| !["matchLabels", "claims"].contains(&key.as_str()))
+            .filter(|(key, _)| !["matchLabels", "claims", "claimHeaders"].contains(&key.as_str()))
             .any(|(key, value)| PolicyTarget::is_gateway_key(key) || has_gateway_key(value)),
         Value::Array(items) => items.iter().any(has_gateway_key),
         _ => false,
@@ -114,12 +138,12 @@ pub(super) fn check_target_ref(
 ) -> Result<(), SpecError> {
     let path = FieldPath::spec().field("targetRef");
     let (kind, group) = match reference.kind.as_deref() {
-        Some(kind @ "Gateway") => (kind, GATEWAY_GROUP),
+        Some(kind @ ("Gateway" | "HTTPRoute" | "GRPCRoute")) => (kind, GATEWAY_GROUP),
         Some(kind @ "ForeignService") => (kind, "sealane.dev"),
         _ => {
-            return Err(path
-                .field("kind")
-                .error("must be Gateway or ForeignService; to protect pods, use podSelector"));
+            return Err(path.field("kind").error(
+                "must be Gateway, HTTPRoute, GRPCRoute or ForeignService; to protect pods, use podSelector",
+            ));
         }
     };
     if reference.group.as_deref().is_some_and(|written| written != group) {

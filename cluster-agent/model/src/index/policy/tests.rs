@@ -69,7 +69,7 @@ fn a_policy_says_who_may_call() {
     let expected = IndexedPolicy {
         target: super::PolicyTarget::Pods,
         selector: serde_json::from_value(selecting("cart")).unwrap(),
-        access: Some(Arc::new(AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Audit, rules })),
+        access: Some(Arc::new(AccessPolicy::new("shop/cart", PolicyMode::Audit, rules))),
         key_sources: BTreeMap::new(),
         mtls: Some(PodMtlsMode::Strict),
         has_federation_scope: false,

@@ -1,10 +1,11 @@
 //! Checks the values of the `token` of a rule or an exception. The CRD has the same limits.
 
 use super::KeySource;
+use super::authorizer::header_name;
 use sealane_core::name::Namespace;
 use sealane_jwt::KeySet;
-use sealane_route::access::TokenRule;
-use sealane_route::spec::{FieldPath, List, TokenSpec, ValueError};
+use sealane_route::access::{TokenLocation, TokenRule, TokenSource};
+use sealane_route::spec::{FieldPath, List, TokenLocationSpec, TokenSpec, ValueError};
 use sealane_route::validation::SpecError;
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -23,17 +24,88 @@ pub(super) fn parse_token(
     token: &TokenSpec,
     namespace: &Namespace,
 ) -> Result<(TokenRule, KeySource), SpecError> {
-    let TokenSpec { issuer, audiences, claims, jwks_uri: _, jwks: _, ca_bundle: _ } = token;
+    let TokenSpec {
+        issuer,
+        audiences,
+        any_audience,
+        optional,
+        claims,
+        from,
+        from_authorizer,
+        claim_headers,
+        payload_header,
+        jwks_uri: _,
+        jwks: _,
+        ca_bundle: _,
+        cluster_keys: _,
+        allow_plaintext_jwks: _,
+    } = token;
     let issuer = path.parse("issuer", issuer.as_deref(), text_up_to(MAX_URL_BYTES))?;
     let issuer = issuer.ok_or_else(|| path.missing("issuer", "write the exact value of the claim iss"))?;
     let audiences = path.parse_each("audiences", audiences, text_up_to(MAX_CLAIM_BYTES))?;
-    if audiences.is_empty() {
-        return Err(path.missing("audiences", "list the accepted values of the claim aud"));
+    let accepts_any_audience = *any_audience == Some(true);
+    if accepts_any_audience {
+        path.forbid(&[("audiences", !audiences.is_empty())], "is beside anyAudience; remove one of them")?;
+    } else if audiences.is_empty() {
+        return Err(path.missing(
+            "audiences",
+            "list the accepted values of the claim aud; for tokens without one, set anyAudience, and require a claim such as client_id",
+        ));
     }
     let claims = claims.as_ref().map(|claims| parse_claims(&path.field("claims"), claims));
     let claims = claims.transpose()?.unwrap_or_default();
     let source = key_source(path, token, &issuer)?;
-    Ok((TokenRule { issuer, audiences, claims, key_set: source.key_set_id(namespace) }, source))
+    let locations =
+        from.iter().enumerate().map(|(at, place)| parse_location(&path.field("from").item(at), place));
+    let claim_headers =
+        claim_headers.as_ref().map(|headers| parse_claim_headers(&path.field("claimHeaders"), headers));
+    let rule = TokenRule {
+        issuer,
+        audiences,
+        accepts_any_audience,
+        is_optional: *optional == Some(true),
+        claims,
+        key_set: source.key_set_id(namespace),
+        source: TokenSource {
+            locations: locations.collect::<Result<_, _>>()?,
+            is_from_authorizer: *from_authorizer == Some(true),
+        },
+        claim_headers: claim_headers.transpose()?.unwrap_or_default(),
+        payload_header: path.parse("payloadHeader", payload_header.as_deref(), header_name)?,
+    };
+    Ok((rule, source))
+}
+
+fn parse_location(path: &FieldPath, place: &TokenLocationSpec) -> Result<TokenLocation, SpecError> {
+    let TokenLocationSpec { header, prefix, cookie, query_parameter } = place;
+    let text =
+        |field, value: &Option<String>| path.parse(field, value.as_deref(), text_up_to(MAX_CLAIM_BYTES));
+    let header = path.parse("header", header.as_deref(), header_name)?;
+    match (header, text("prefix", prefix)?, text("cookie", cookie)?, text("queryParameter", query_parameter)?)
+    {
+        (Some(name), prefix, None, None) => {
+            let usual = || if name == "authorization" { "Bearer ".to_owned() } else { String::new() };
+            Ok(TokenLocation::Header { prefix: prefix.unwrap_or_else(usual), name })
+        }
+        (None, None, Some(name), None) => Ok(TokenLocation::Cookie(name)),
+        (None, None, None, Some(name)) => Ok(TokenLocation::QueryParameter(name)),
+        _ => Err(path
+            .error("must have exactly one of header, cookie and queryParameter; only a header has a prefix")),
+    }
+}
+
+fn parse_claim_headers(
+    path: &FieldPath,
+    headers: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, SpecError> {
+    if !(1..=MAX_CLAIMS).contains(&headers.len()) {
+        return Err(path.error(ValueError::ItemCount { count: headers.len(), limit: MAX_CLAIMS }));
+    }
+    let entry = |(header, claim): (&String, &String)| {
+        let name = header_name(header).map_err(|error| path.error(format!("each key {error}")))?;
+        Ok((name, text_up_to(MAX_CLAIM_BYTES)(claim).map_err(|error| path.field(header).error(error))?))
+    };
+    headers.iter().map(entry).collect()
 }
 
 fn parse_claims(
@@ -53,6 +125,14 @@ fn parse_claims(
 }
 
 fn key_source(path: &FieldPath, token: &TokenSpec, issuer: &str) -> Result<KeySource, SpecError> {
+    if token.cluster_keys == Some(true) {
+        let others = [("jwks", &token.jwks), ("jwksUri", &token.jwks_uri), ("caBundle", &token.ca_bundle)];
+        path.forbid(
+            &others.map(|(name, value)| (name, value.is_some())),
+            "is beside clusterKeys; remove one of them",
+        )?;
+        return Ok(KeySource::Cluster);
+    }
     if let Some(keys) = path.parse("jwks", token.jwks.as_deref(), |json| KeySet::parse(json.as_bytes()))? {
         let of_server = [("jwksUri", token.jwks_uri.is_some()), ("caBundle", token.ca_bundle.is_some())];
         path.forbid(&of_server, "is beside jwks, which needs no server; remove one of them")?;
@@ -61,6 +141,12 @@ fn key_source(path: &FieldPath, token: &TokenSpec, issuer: &str) -> Result<KeySo
     let ca_bundle = ca_bundle(path, token)?;
     match path.parse("jwksUri", token.jwks_uri.as_deref(), text_up_to(MAX_URL_BYTES))? {
         Some(uri) if is_https_url(&uri) => Ok(KeySource::Uri { uri, ca_bundle }),
+        Some(uri) if is_service_url(&uri) => match token.allow_plaintext_jwks {
+            Some(true) => Ok(KeySource::Uri { uri, ca_bundle }),
+            _ => Err(path.field("jwksUri").error(
+                "must be an https URL; to fetch keys from a Service of this cluster in plaintext, set allowPlaintextJwks",
+            )),
+        },
         Some(_) => Err(path.field("jwksUri").error(ValueError::Expected("an https URL without a user or a fragment"))),
         None if is_https_url(issuer) && !issuer.contains('?') => {
             Ok(KeySource::Discovery { issuer: issuer.to_owned(), ca_bundle })
@@ -89,6 +175,14 @@ fn ca_bundle(path: &FieldPath, token: &TokenSpec) -> Result<Option<String>, Spec
 /// A parser for a text of 1 to `limit` bytes.
 fn text_up_to(limit: usize) -> impl Fn(&str) -> Result<String, ValueError> {
     move |text| (1..=limit).contains(&text.len()).then(|| text.to_owned()).ok_or(ValueError::Length(limit))
+}
+
+/// Whether a text is an `http` URL of a host `NAME.NAMESPACE.svc`, with or without the cluster's domain.
+fn is_service_url(text: &str) -> bool {
+    text.strip_prefix("http://").is_some_and(|rest| {
+        let host = rest.split([':', '/', '?']).next().unwrap_or_default();
+        host.split('.').nth(2) == Some("svc") && is_https_url(&format!("https://{rest}"))
+    })
 }
 
 fn is_https_url(text: &str) -> bool {

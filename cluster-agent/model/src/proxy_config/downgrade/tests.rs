@@ -15,7 +15,13 @@ fn texts(texts: &[&str]) -> Vec<String> {
 
 fn policy(mode: AccessMode, paths: &[&str], features: &[&str]) -> AccessPolicy {
     let rules = vec![AccessRule { paths: texts(paths), ..AccessRule::default() }];
-    AccessPolicy { name: String::new(), mode: mode.into(), rules, required_features: texts(features) }
+    AccessPolicy {
+        name: String::new(),
+        mode: mode.into(),
+        rules,
+        required_features: texts(features),
+        route: None,
+    }
 }
 
 fn delta(policies: &[AccessPolicy], importers: &[&str]) -> ProxyDelta {

@@ -1,10 +1,15 @@
-//! The ServiceAccount, the Deployment and the Service of a Gateway. Pure.
+//! The ServiceAccount, the Deployment, the Service and the PodDisruptionBudget of a Gateway. Pure.
 
+use super::defaults::WorkloadDefaults;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Service, ServiceAccount};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::{ApiResource, ObjectMeta};
+use kube::core::{Selector, SelectorExt};
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_ingress::output::Infrastructure;
+use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::is_applied_by_agent;
 use sealane_agent_model::ingress::IngressState;
 use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, MESH_LABEL};
@@ -21,8 +26,8 @@ const MAX_LABEL_VALUE_BYTES: usize = 63;
 /// The most that the proxy's `--workers` accepts.
 const MAX_WORKERS: f64 = 256.0;
 const DEFAULT_REPLICAS: i64 = 2;
-/// An old pod stays this long after its replacement is ready, so that every node and the load balancer know the new one.
-const MIN_READY_SECONDS: u32 = 5;
+/// An old pod stays at least this long after its replacement is ready, so that every node knows the new one.
+const MIN_READY_SECONDS: u64 = 5;
 pub(super) const LOAD_BALANCER: &str = "LoadBalancer";
 
 /// The kinds of a Gateway's objects.
@@ -31,16 +36,20 @@ pub(super) enum WorkloadKind {
     ServiceAccount,
     Deployment,
     Service,
+    PodDisruptionBudget,
 }
 
 impl WorkloadKind {
-    pub(super) const ALL: [Self; 3] = [Self::ServiceAccount, Self::Deployment, Self::Service];
+    /// In the order of their deletion.
+    pub(super) const ALL: [Self; 4] =
+        [Self::Service, Self::Deployment, Self::ServiceAccount, Self::PodDisruptionBudget];
 
     pub(super) fn resource(self) -> ApiResource {
         match self {
             Self::ServiceAccount => ApiResource::erase::<ServiceAccount>(&()),
             Self::Deployment => ApiResource::erase::<Deployment>(&()),
             Self::Service => ApiResource::erase::<Service>(&()),
+            Self::PodDisruptionBudget => ApiResource::erase::<PodDisruptionBudget>(&()),
         }
     }
 }
@@ -77,14 +86,22 @@ impl WorkloadSpec {
         })
     }
 
-    /// The body of a server-side apply. `live` is the existing object, or null.
-    pub(super) fn object(&self, kind: WorkloadKind, pod_spec: &Value, live: &Value) -> Value {
+    /// The body of a server-side apply. `live` is the existing object, or an empty one.
+    pub(super) fn object(
+        &self,
+        kind: WorkloadKind,
+        defaults: &WorkloadDefaults,
+        live: &LenientObject,
+    ) -> Value {
         let (resource, infrastructure) = (kind.resource(), &self.infrastructure);
         let mut object = json!({"apiVersion": resource.api_version, "kind": resource.kind});
         let mut annotations = infrastructure.annotations.clone();
         match kind {
             WorkloadKind::ServiceAccount => object["automountServiceAccountToken"] = json!(false),
-            WorkloadKind::Deployment => object["spec"] = self.deployment_spec(pod_spec, live),
+            WorkloadKind::Deployment => object["spec"] = self.deployment_spec(defaults, live),
+            WorkloadKind::PodDisruptionBudget => {
+                object["spec"] = json!({"maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": self.selector()});
+            }
             WorkloadKind::Service => {
                 annotations.extend(infrastructure.service_annotations.clone());
                 object["spec"] = self.service_spec();
@@ -99,7 +116,23 @@ impl WorkloadSpec {
             "uid": infrastructure.uid,
             "controller": true,
         }]);
+        if object["spec"]["type"] == LOAD_BALANCER {
+            defaults.add_to_load_balancer(&mut object, live);
+        }
         object
+    }
+
+    /// Whether a PodDisruptionBudget of somebody else selects the Gateway's pods.
+    pub(super) fn is_selected_by(&self, budget: &LenientObject) -> bool {
+        let selector = serde_json::from_value::<LabelSelector>(budget.data["spec"]["selector"].clone());
+        let selector = selector.ok().and_then(|selector| Selector::try_from(selector).ok());
+        let labels =
+            serde_json::from_value(self.metadata(&BTreeMap::new())["labels"].take()).unwrap_or_default();
+        !is_owned(&budget.metadata) && selector.is_some_and(|selector| selector.matches(&labels))
+    }
+
+    fn selector(&self) -> Value {
+        json!({"matchLabels": {INGRESS_LABEL: self.infrastructure.name}})
     }
 
     fn metadata(&self, annotations: &BTreeMap<String, String>) -> Value {
@@ -120,13 +153,12 @@ impl WorkloadSpec {
         metadata
     }
 
-    fn deployment_spec(&self, pod_spec: &Value, live: &Value) -> Value {
-        let infrastructure = &self.infrastructure;
-        let selector = json!({"matchLabels": {INGRESS_LABEL: infrastructure.name}});
+    fn deployment_spec(&self, defaults: &WorkloadDefaults, live: &LenientObject) -> Value {
+        let (infrastructure, selector) = (&self.infrastructure, self.selector());
+        let (mut pod, live) = (defaults.pod_spec(&live.metadata), &live.data);
         let mut metadata = self.metadata(&infrastructure.annotations);
         metadata["labels"][MESH_LABEL] = json!("disabled");
         let spread = |key: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector});
-        let mut pod = pod_spec.clone();
         pod["serviceAccountName"] = json!(infrastructure.name);
         pod["topologySpreadConstraints"] =
             json!([spread("kubernetes.io/hostname"), spread("topology.kubernetes.io/zone")]);
@@ -139,12 +171,13 @@ impl WorkloadSpec {
         if let Some(resources) = &infrastructure.resources {
             container["resources"] = json!(resources);
         }
+        infrastructure.patch.apply_to_pod(&mut pod);
         // Without the parameter, keep the number that an autoscaler or a person has chosen.
         let replicas = infrastructure.replicas.map(i64::from).or(live["spec"]["replicas"].as_i64());
         let mut spec = json!({
             "replicas": replicas.unwrap_or(DEFAULT_REPLICAS),
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "25%"}},
-            "minReadySeconds": MIN_READY_SECONDS,
+            "minReadySeconds": defaults.load_balancer_delay.as_secs().max(MIN_READY_SECONDS),
             "selector": selector,
             "template": {"metadata": metadata, "spec": pod},
         });
@@ -159,10 +192,15 @@ impl WorkloadSpec {
 
     fn service_spec(&self) -> Value {
         let infrastructure = &self.infrastructure;
-        let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": port, "protocol": "TCP"});
+        let port = |name: &str, port: u16, target: u16| json!({"name": name, "port": port, "targetPort": target, "protocol": "TCP"});
+        // A listener wins its port, and a Service needs at least one.
+        let health = match infrastructure.health_port.unwrap_or(HEALTH_PORT) {
+            0 => self.ports.is_empty().then_some(HEALTH_PORT),
+            number => Some(number).filter(|number| !self.ports.contains(number)),
+        };
         // The health port comes first, because some load balancers probe only the first port.
-        let mut ports = vec![port("health", HEALTH_PORT)];
-        ports.extend(self.ports.iter().map(|number| port(&format!("tcp-{number}"), *number)));
+        let mut ports = Vec::from_iter(health.map(|number| port("health", number, HEALTH_PORT)));
+        ports.extend(self.ports.iter().map(|number| port(&format!("tcp-{number}"), *number, *number)));
         let service_type = infrastructure.service_type.as_deref().unwrap_or(LOAD_BALANCER);
         let mut spec =
             json!({"type": service_type, "selector": {INGRESS_LABEL: infrastructure.name}, "ports": ports});
@@ -179,6 +217,7 @@ impl WorkloadSpec {
         {
             spec["externalTrafficPolicy"] = json!(policy);
         }
+        infrastructure.patch.apply_to_service(&mut spec);
         spec
     }
 }

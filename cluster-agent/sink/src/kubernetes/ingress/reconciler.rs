@@ -126,5 +126,9 @@ async fn apply(
     writer.apply(WorkloadKind::ServiceAccount, spec, applied).await?;
     let deployment = writer.apply(WorkloadKind::Deployment, spec, applied).await?;
     let service = writer.apply(WorkloadKind::Service, spec, applied).await?;
+    // A Gateway serves without a budget, as under a Role that its administrator wrote for an earlier version.
+    if let Err(error) = writer.apply_budget(spec, applied).await {
+        tracing::warn!(gateway = %spec.gateway, %error, "cannot reconcile the PodDisruptionBudget of a Gateway");
+    }
     Ok(WorkloadStatus::of(&spec.infrastructure, &deployment, &service))
 }

@@ -1,13 +1,29 @@
+use super::WorkloadDefaults;
 use super::objects::{WorkloadKind, WorkloadSpec};
 use super::programmed::WorkloadStatus;
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_ingress::output::Infrastructure;
+use sealane_agent_k8s::object::LenientObject;
 use serde_json::{Value, from_value, json};
+use std::time::Duration;
+
+const SCHEME: &str = "service.beta.kubernetes.io/aws-load-balancer-scheme";
+
+fn workload(infrastructure: Infrastructure) -> WorkloadSpec {
+    let gateway = ObjectName { namespace: "shop".to_owned(), name: "a".repeat(64) };
+    WorkloadSpec { gateway, infrastructure, ports: [443].into(), has_invalid_secret: false }
+}
+
+fn defaults(scheme: &str) -> WorkloadDefaults {
+    WorkloadDefaults {
+        pod_spec: json!({"containers": [{"args": []}], "nodeSelector": {"kubernetes.io/os": "linux"}}),
+        load_balancer_delay: Duration::from_secs(30),
+        load_balancer: from_value(json!({"annotations": {SCHEME: scheme}, "class": scheme})).unwrap(),
+    }
+}
 
 fn object(kind: WorkloadKind, infrastructure: Infrastructure) -> Value {
-    let gateway = ObjectName { namespace: "shop".to_owned(), name: "a".repeat(64) };
-    let spec = WorkloadSpec { gateway, infrastructure, ports: [443].into(), has_invalid_secret: false };
-    spec.object(kind, &json!({"containers": [{"args": []}]}), &json!({"spec": {"replicas": 7}}))
+    workload(infrastructure).object(kind, &defaults("internal"), &LenientObject::default())
 }
 
 fn requesting(addresses: &[&str]) -> Infrastructure {
@@ -77,8 +93,71 @@ fn an_invalid_secret_pauses_a_deployment_with_ready_pods() {
             ports: [443].into(),
             has_invalid_secret,
         };
-        let live = json!({"status": {"readyReplicas": ready}});
-        let deployment = spec.object(WorkloadKind::Deployment, &json!({"containers": [{}]}), &live);
+        let live = from_value(json!({"metadata": {}, "status": {"readyReplicas": ready}})).unwrap();
+        let deployment = spec.object(WorkloadKind::Deployment, &defaults("internal"), &live);
         assert_eq!(deployment["spec"]["paused"].as_bool(), paused);
     }
+}
+
+#[test]
+fn load_balancer_keeps_the_defaults_that_it_was_created_with() {
+    let settings = |infrastructure, live| {
+        let service = workload(infrastructure).object(
+            WorkloadKind::Service,
+            &defaults("public"),
+            &from_value(live).unwrap(),
+        );
+        json!([service["metadata"]["annotations"][SCHEME], service["spec"]["loadBalancerClass"]])
+    };
+    let (none, plain) = (json!({"metadata": {}}), Infrastructure::default);
+    assert_eq!(settings(plain(), none.clone()), json!(["public", "public"]));
+    assert_eq!(
+        settings(plain(), json!({"metadata": {}, "spec": {"type": "LoadBalancer"}})),
+        json!([null, null])
+    );
+    assert_eq!(settings(plain(), object(WorkloadKind::Service, plain())), json!(["internal", "internal"]));
+    let service_annotations = [(SCHEME.replace("scheme", "internal"), "true".to_owned())].into();
+    assert_eq!(settings(Infrastructure { service_annotations, ..plain() }, none), json!([null, "public"]));
+}
+
+#[test]
+fn patch_changes_ports_and_placement() {
+    let patch = json!({
+        "service": {"loadBalancerClass": "metallb", "ports": [{"port": 443, "nodePort": 30443}, {"port": 15020}]},
+        "pod": {"nodeSelector": {"pool": "edge"}},
+    });
+    let patched = Infrastructure {
+        patch: from_value(patch).unwrap(),
+        health_port: Some(0),
+        ..Infrastructure::default()
+    };
+    let service = &object(WorkloadKind::Service, patched.clone())["spec"];
+    assert_eq!(service["loadBalancerClass"], "metallb");
+    assert_eq!(
+        service["ports"],
+        json!([{"name": "tcp-443", "port": 443, "targetPort": 443, "nodePort": 30443, "protocol": "TCP"}])
+    );
+    let deployment = &object(WorkloadKind::Deployment, patched)["spec"];
+    assert_eq!(
+        deployment["template"]["spec"]["nodeSelector"],
+        json!({"kubernetes.io/os": "linux", "pool": "edge"})
+    );
+    assert_eq!(deployment["minReadySeconds"], 30);
+}
+
+#[test]
+fn edited_node_selector_and_foreign_budget_replace_the_defaults() {
+    let spec = workload(Infrastructure::default());
+    let edit = json!({"manager": "kubectl-edit", "fieldsV1": {"f:spec": {"f:template": {"f:spec": {"f:nodeSelector": {}}}}}});
+    let live = from_value(json!({"metadata": {"managedFields": [edit]}})).unwrap();
+    let deployment = spec.object(WorkloadKind::Deployment, &defaults("public"), &live);
+    assert_eq!(deployment["spec"]["template"]["spec"].get("nodeSelector"), None);
+
+    let selects = |selector| {
+        spec.is_selected_by(&from_value(json!({"metadata": {}, "spec": {"selector": selector}})).unwrap())
+    };
+    assert!(
+        selects(json!({"matchLabels": {"app.kubernetes.io/component": "ingress"}})) && selects(json!({}))
+    );
+    assert!(!selects(json!({"matchLabels": {"app": "cart"}})) && !selects(Value::Null));
 }

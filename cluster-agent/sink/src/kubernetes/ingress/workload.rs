@@ -2,10 +2,11 @@
 //!
 //! Invariant: every write names the version or the UID that was read, so an object of someone else is never changed.
 
+use super::defaults::WorkloadDefaults;
 use super::objects::{WorkloadKind, WorkloadSpec, is_owned};
 use crate::kubernetes::api::{CREATE_ONLY_VERSION, SinkRequestError, with_write_timeout};
 use kube::Client;
-use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_ingress::workload_name;
 use sealane_agent_k8s::leader_election::Leadership;
@@ -74,7 +75,7 @@ fn has_extra_port(live: &Value, desired: &Value) -> bool {
 
 pub(super) struct WorkloadWriter {
     pub(super) client: Client,
-    pub(super) pod_spec: Value,
+    pub(super) defaults: WorkloadDefaults,
     pub(super) leadership: Leadership,
     pub(super) stop: CancellationToken,
 }
@@ -93,7 +94,7 @@ impl WorkloadWriter {
     ) -> Result<Value, WorkloadError> {
         let (api, name) = (self.api(kind, &spec.gateway), &spec.infrastructure.name);
         let live = self.request(kind, api.get_opt(name)).await?;
-        let body = spec.object(kind, &self.pod_spec, live.as_ref().map_or(&Value::Null, |live| &live.data));
+        let body = spec.object(kind, &self.defaults, live.as_ref().unwrap_or(&LenientObject::default()));
         let mut patch = body.clone();
         patch["metadata"]["resourceVersion"] = match live {
             None => json!(CREATE_ONLY_VERSION),
@@ -123,19 +124,37 @@ impl WorkloadWriter {
         Ok(written.data)
     }
 
+    /// Keeps a PodDisruptionBudget unless the pods have another one: Kubernetes evicts no pod that has two.
+    pub(super) async fn apply_budget(
+        &self,
+        spec: &WorkloadSpec,
+        applied: &mut AppliedObjects,
+    ) -> Result<(), WorkloadError> {
+        let kind = WorkloadKind::PodDisruptionBudget;
+        let budgets = self.request(kind, self.api(kind, &spec.gateway).list(&ListParams::default())).await?;
+        match budgets.iter().any(|budget| spec.is_selected_by(budget)) {
+            true => self.delete_one(kind, &spec.gateway).await,
+            false => self.apply(kind, spec, applied).await.map(drop),
+        }
+    }
+
     /// Deletes the objects that the agent created for a Gateway.
     pub(super) async fn delete(&self, gateway: &ObjectName) -> Result<(), WorkloadError> {
-        let name = workload_name(&gateway.name);
-        for kind in WorkloadKind::ALL.into_iter().rev() {
-            let api = self.api(kind, gateway);
-            let Some(LenientObject { metadata, .. }) = self.request(kind, api.get_opt(&name)).await? else {
-                continue;
-            };
-            if is_owned(&metadata) && metadata.deletion_timestamp.is_none() {
-                let preconditions = Some(Preconditions { uid: metadata.uid, resource_version: None });
-                let params = DeleteParams { preconditions, ..DeleteParams::background() };
-                self.request(kind, api.delete(&name, &params)).await?;
-            }
+        for kind in WorkloadKind::ALL {
+            self.delete_one(kind, gateway).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_one(&self, kind: WorkloadKind, gateway: &ObjectName) -> Result<(), WorkloadError> {
+        let (api, name) = (self.api(kind, gateway), workload_name(&gateway.name));
+        let Some(LenientObject { metadata, .. }) = self.request(kind, api.get_opt(&name)).await? else {
+            return Ok(());
+        };
+        if is_owned(&metadata) && metadata.deletion_timestamp.is_none() {
+            let preconditions = Some(Preconditions { uid: metadata.uid, resource_version: None });
+            let params = DeleteParams { preconditions, ..DeleteParams::background() };
+            self.request(kind, api.delete(&name, &params)).await?;
         }
         Ok(())
     }

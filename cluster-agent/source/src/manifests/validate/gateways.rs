@@ -11,7 +11,9 @@ use sealane_agent_ingress::{IngressObject, IngressObjects, Reason, Translator};
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject};
 use sealane_core::model::service::Port;
 use sealane_route::compile::RouteCondition;
+use sealane_route::object::ObjectKey;
 use sealane_route::object::{RoutingObject, Target};
+use sealane_route::rule_policy::RulePolicy;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,6 +34,10 @@ const CERTAIN_REASONS: [Reason; 9] = [
 struct InputFacts(Vec<Arc<RoutingObject>>);
 
 impl ClusterFacts for InputFacts {
+    fn rule_policies(&self, _: &ObjectKey) -> Vec<(Option<String>, RulePolicy)> {
+        Vec::new()
+    }
+
     fn routes(&self) -> Vec<Arc<RoutingObject>> {
         self.0.clone()
     }

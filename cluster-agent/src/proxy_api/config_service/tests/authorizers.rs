@@ -7,27 +7,19 @@ use sealane_agent_model::index::{FieldErrors, SERVICE_LABEL, SliceInfo, service}
 use sealane_agent_model::policy_status::PolicyStatus;
 use sealane_agent_model::proxy_config::testing::{direct, import};
 use sealane_core::model::service::Tier;
-use sealane_core::time::Millis;
 use sealane_core::view::ViewItem;
-use sealane_route::access::{AccessPolicy, AccessRule, Authorizer, AuthorizerProtocol, PolicyMode};
+use sealane_route::access::{
+    AccessPolicy, AccessRule, Authorizer, AuthorizerKind, AuthorizerProtocol, PolicyMode,
+};
 use serde_json::{from_value, json};
 
 /// A policy that asks `shop/opa`.
 fn asking(is_import: bool, port: u16) -> AccessPolicy {
-    let authorizer = Authorizer {
-        service: name("shop/opa"),
-        is_import,
-        port,
-        protocol: AuthorizerProtocol::Grpc,
-        timeout: Authorizer::DEFAULT_TIMEOUT,
-        path_prefix: String::new(),
-        request_headers: Vec::new(),
-        response_headers: Vec::new(),
-        policy_created: Millis(0),
-    };
+    let kind = if is_import { AuthorizerKind::ServiceImport } else { AuthorizerKind::Service };
+    let authorizer = Authorizer::new(name("shop/opa"), kind, port, AuthorizerProtocol::Grpc);
     let rule =
         AccessRule { ports: vec![8080], authorizer: Some(Arc::new(authorizer)), ..AccessRule::default() };
-    AccessPolicy { name: "shop/ask".to_owned(), mode: PolicyMode::Enforce, rules: vec![rule] }
+    AccessPolicy::new("shop/ask", PolicyMode::Enforce, vec![rule])
 }
 
 /// Applies a policy to the pod `cart-0` and its export. `shop/opa` is imported from a flat network.

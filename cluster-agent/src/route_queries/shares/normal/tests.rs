@@ -206,6 +206,8 @@ fn calls_are_pinned_by_a_backend_of_their_route_that_names_their_cluster() {
         backends: vec![WeightedBackend { backend, weight: 1, filters: Default::default() }],
         timeouts: Default::default(),
         retry: None,
+        policies: Vec::new(),
+        session_persistence: None,
     };
     for (kind, route, cluster, expected) in [
         (ObjectKind::HttpRoute, "shop/canary", "west", true),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::access::request_path::trailing_escape;
 use proptest::prelude::*;
 
 fn allows(pattern: &str, path: &str) -> bool {

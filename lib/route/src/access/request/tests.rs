@@ -1,4 +1,5 @@
 use super::*;
+use crate::access::AuthorizerKind;
 use crate::access::table::tests::{http_rule, of_namespace, policy, subject, table_of, texts, web};
 use crate::access::{AccessDecision, AccessPolicy, AuthorizerProtocol, RuleAction, RuleOverlap};
 use PolicyMode::{Audit, Enforce};
@@ -23,7 +24,10 @@ fn with_token(rule: AccessRule, issuer: &str) -> AccessRule {
 fn with_authorizer(rule: AccessRule, created: u64) -> AccessRule {
     let authorizer = Authorizer {
         service: sealane_core::name::ServiceKey::parse("auth/opa").unwrap(),
-        is_import: false,
+        kind: AuthorizerKind::Service,
+        path: String::new(),
+        admit_statuses: Vec::new(),
+        client_headers: Vec::new(),
         port: 9191,
         protocol: AuthorizerProtocol::Grpc,
         timeout: Authorizer::DEFAULT_TIMEOUT,
@@ -39,10 +43,12 @@ fn with_authorizer(rule: AccessRule, created: u64) -> AccessRule {
 fn decide(policies: &[Arc<AccessPolicy>], caller: Option<&CallerIdentity>, request: &str) -> String {
     let Some(rules) = table_of(policies).request_rules(caller, 80) else { return String::new() };
     let (method, path) = request.split_once(' ').unwrap();
-    let decision = rules.decide(method.as_bytes(), path.as_bytes(), |rule| match rule.issuer.as_str() {
-        "good" => Ok(()),
-        "claim" => Err(TokenError::Claim),
-        _ => Err(TokenError::Issuer),
+    let decision = rules.decide(&crate::matches::DescribedRequest::new(method, path), |rule| {
+        match rule.issuer.as_str() {
+            "good" => Ok(()),
+            "claim" => Err(TokenError::Claim),
+            _ => Err(TokenError::Issuer),
+        }
     });
     let denied = decision.denied.iter().map(|denial| format!("deny {denial} {}", denial.cause.code()));
     let audited = decision.audited.iter().map(|denial| format!("audit {denial} {}", denial.cause.code()));

@@ -7,7 +7,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 
 pub(crate) fn policy(name: &str, mode: PolicyMode, rules: Vec<AccessRule>) -> Arc<AccessPolicy> {
-    Arc::new(AccessPolicy { name: name.to_owned(), mode, rules })
+    Arc::new(AccessPolicy::new(name, mode, rules))
 }
 
 pub(crate) fn table_of(policies: &[Arc<AccessPolicy>]) -> AccessTable {
@@ -215,7 +215,12 @@ fn request_must_match_the_caller_the_method_and_the_path_of_one_rule() {
         let caller = id.map(|id| CallerIdentity::new(&id, &"east".parse().unwrap()));
         let rules = table_of(&policies).request_rules(caller.as_ref(), 80).unwrap();
         [("GET", "/a/1"), ("POST", "/b"), ("POST", "/a/1"), ("get", "/a/1"), ("PUT", "/health")].map(
-            |(method, path)| rules.decide(method.as_bytes(), path.as_bytes(), |_| Ok(())).denied.is_empty(),
+            |(method, path)| {
+                rules
+                    .decide(&crate::matches::DescribedRequest::new(method, path), |_| Ok(()))
+                    .denied
+                    .is_empty()
+            },
         )
     };
     assert_eq!(allowed(Some("web")), [true, true, false, false, true]);

@@ -3,9 +3,9 @@
 //! Invariant: a token must name the audience that the operator configured. A token issued for another application is
 //! rejected.
 
-use super::{JwtAudience, JwtError, MAX_TOKEN_TTL_MS, UnverifiedJwt, json, millis, truncate_claim};
+use super::{JwtAudience, JwtError, MAX_TOKEN_TTL_MS, UnverifiedJwt, millis, truncate_claim};
 use crate::clock::humanize_seconds;
-use sealane_core::state::IssuerKey;
+use crate::jws::KeySet;
 use sealane_core::time::Millis;
 use serde_json::{Map, Value};
 
@@ -101,25 +101,23 @@ impl OidcUser {
     ///
     /// # Errors
     /// Fails if the text is not a JWT or uses an unsupported algorithm.
-    pub fn read(text: &str) -> Result<UnverifiedJwt<'_>, IdTokenError> {
+    pub fn read(text: &str) -> Result<UnverifiedJwt, IdTokenError> {
         UnverifiedJwt::parse_up_to(text, MAX_ID_TOKEN)
             .map_err(|refusal| IdTokenError::from_parse_error(&refusal))
     }
 }
 
-impl UnverifiedJwt<'_> {
+impl UnverifiedJwt {
     /// Verifies the signature and the claims, and returns the user.
     ///
     /// # Errors
     /// Returns the first failed check.
     pub fn verify_id_token(
         &self,
-        keys: &[IssuerKey],
+        keys: &KeySet,
         expected: &ExpectedIdClaims<'_>,
     ) -> Result<OidcUser, IdTokenError> {
-        if !self.candidates(keys).any(|key| self.is_signed_by(key)) {
-            return Err(IdTokenError::Signature);
-        }
+        self.token.verify(keys).map_err(|_| IdTokenError::Signature)?;
         let payload = &self.payload;
         if payload.iss != expected.issuer {
             return Err(IdTokenError::Issuer(truncate_claim(&payload.iss)));
@@ -134,7 +132,7 @@ impl UnverifiedJwt<'_> {
             ));
         }
         payload.check_times(expected.now).map_err(|refusal| IdTokenError::from_time_error(&refusal))?;
-        let claims = self.claims().map_err(|refusal| IdTokenError::from_parse_error(&refusal))?;
+        let claims: Map<String, Value> = self.token.payload().unwrap_or_default();
         let name = USER_NAME_CLAIMS
             .iter()
             .find_map(|name| claims.get(*name)?.as_str().filter(|text| !text.is_empty()));
@@ -147,12 +145,6 @@ impl UnverifiedJwt<'_> {
             groups: claims.get(expected.groups).map(groups).unwrap_or_default(),
             expires: millis(payload.exp),
         })
-    }
-
-    /// All claims of the token. Call this only after verifying the signature.
-    fn claims(&self) -> Result<Map<String, Value>, JwtError> {
-        let payload = self.signed.split_once('.').map_or("", |(_, payload)| payload);
-        json(payload, "its claims cannot be read")
     }
 }
 

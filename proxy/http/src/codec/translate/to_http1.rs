@@ -5,6 +5,7 @@ use crate::codec::ParseError::{self, Invalid};
 use crate::codec::head::{is_token_byte, parse_content_length};
 use crate::codec::{BodyFraming, RequestHead, parse_request};
 use crate::limits::Limits;
+use crate::repair::carrier;
 use http::header::{CONTENT_LENGTH, COOKIE, HOST, SEC_WEBSOCKET_KEY, TE, TRAILER};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Request, Response};
@@ -95,10 +96,12 @@ pub(crate) fn encode_request(
     };
     let mut bytes = Vec::with_capacity(request_capacity(request));
     let out = &mut bytes;
-    write(&[request.method().as_str().as_bytes(), b" ", uri.path().as_bytes()], out);
-    if let Some(query) = uri.query() {
-        write(&[b"?", query.as_bytes()], out);
-    }
+    let target = carrier::target(request);
+    // An empty path means `/`.
+    let slash: &[u8] = if matches!(target.first(), None | Some(b'?')) { b"/" } else { b"" };
+    write(&[request.method().as_str().as_bytes(), b" ", slash, target], out);
+    // Only a request without a valid path or without an authority has carriers.
+    let may_have_carriers = uri.path() == carrier::PLACEHOLDER_PATH || uri.authority().is_none();
     write(&[b" HTTP/1.1\r\nhost: ", host, b"\r\n"], out);
     let mut has_cookie = false;
     for (name, value) in headers {
@@ -107,7 +110,10 @@ pub(crate) fn encode_request(
             out.truncate(out.len() - 2);
             write(&[b"; ", value.as_bytes(), b"\r\n"], out);
         } else if name == TE && value == "trailers"
-            || !is_hop_by_hop(name) && name != HOST && name != SEC_WEBSOCKET_KEY
+            || !is_hop_by_hop(name)
+                && name != HOST
+                && name != SEC_WEBSOCKET_KEY
+                && !(may_have_carriers && carrier::is_request_carrier(name))
         {
             write_header(name, value, out);
         }

@@ -5,6 +5,7 @@ use crate::codec::ParseError::{self, Invalid};
 use crate::codec::head::{list_elements, parse_content_length, split_start_line};
 use crate::codec::rewrite::is_identity_coding;
 use crate::codec::{BodyFraming, RequestHead, ResponseHead, raw_headers};
+use crate::repair::carrier::{self, Carrier};
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING};
 use http::uri::Scheme;
@@ -62,13 +63,8 @@ pub(crate) fn decode_request(
     bytes: &[u8],
 ) -> Result<Request<()>, ParseError> {
     let host = view.header("host").unwrap_or_default();
-    let uri = Uri::builder().scheme(Scheme::HTTP).authority(&*host).path_and_query(view.target()).build();
-    let mut request = uri
-        .and_then(|uri| Request::builder().version(Version::HTTP_2).method(view.method()).uri(uri).body(()))
-        .map_err(|_| Invalid("the host or the path is not valid in HTTP/2"))?;
     let mut accepts_trailers = false;
-    let headers = request.headers_mut();
-    *headers = decode_headers(&bytes[..head.len], head.body, |name, value| {
+    let mut headers = decode_headers(&bytes[..head.len], head.body, |name, value| {
         accepts_trailers |=
             name == TE && list_elements(value.as_bytes()).any(|te| te.eq_ignore_ascii_case(b"trailers"));
     })?;
@@ -76,7 +72,36 @@ pub(crate) fn decode_request(
     if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
+    let mut request = carrier::carry_target(&mut headers, view.target())
+        .and_then(|target| {
+            Uri::builder().scheme(Scheme::HTTP).authority(&*host).path_and_query(target).build()
+        })
+        .and_then(|uri| Request::builder().version(Version::HTTP_2).method(view.method()).uri(uri).body(()))
+        .map_err(|_| Invalid("the host or the path is not valid in HTTP/2"))?;
+    *request.headers_mut() = headers;
+    carrier::prepare_request(&mut request);
     Ok(request)
+}
+
+/// Makes `:scheme` describe the connection to the backend. Kestrel refuses a request with another.
+pub(crate) fn set_scheme(request: &mut Request<()>, is_tls: bool) {
+    let scheme = if is_tls { Scheme::HTTPS } else { Scheme::HTTP };
+    match request.uri().scheme() {
+        Some(own) if *own == scheme => {}
+        Some(_) => {
+            let mut parts = std::mem::take(request.uri_mut()).into_parts();
+            parts.scheme = Some(scheme);
+            *request.uri_mut() = Uri::from_parts(parts).expect("only the scheme of a valid URI has changed");
+        }
+        None => {
+            // The library sends `http` for a request without an authority.
+            let headers = request.headers_mut();
+            headers.remove(Carrier::Scheme.name());
+            headers
+                .extend(is_tls.then(|| (Carrier::Scheme.name().clone(), HeaderValue::from_static("https"))));
+            carrier::prepare_request(request);
+        }
+    }
 }
 
 /// Translates the head of an interim or final response.

@@ -19,7 +19,8 @@ use crate::selector::EndpointSelector;
 use crate::steps::{or_timeout, report};
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
-use http::{Request, Response};
+use http::{HeaderValue, Method, Request, Response};
+use sealane_route::matches::join_header_lines;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -112,6 +113,9 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         upstream: UpstreamRequest,
         response: Response<RecvStream>,
     ) -> Option<OpenResponse> {
+        let has_body = !response.body().is_end_stream()
+            && self.head.method() != Method::HEAD
+            && !carrier::has_no_body(response.status());
         self.head = Request::default();
         self.request_body.disable_replay();
         let (mut head, body) = response.into_parts();
@@ -123,8 +127,17 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             let edits = hide_details(error);
             edit_header_map(&mut head.headers, &edits);
         }
+        let mut encoder = None;
         if let Some(plan) = self.plan.0.take() {
             edit_response_header_map(head.status, &mut head.headers, &plan.response_edits);
+            if let Some(compression) = plan.compression.filter(|_| has_body && !self.is_grpc) {
+                let lines = |name: &str| {
+                    join_header_lines(name, head.headers.get_all(name).iter().map(HeaderValue::as_bytes))
+                };
+                let mut edits = Vec::new();
+                encoder = compression.begin(head.status.as_u16(), lines, &mut edits);
+                edit_header_map(&mut head.headers, &edits);
+            }
         }
         edit_header_map(
             &mut head.headers,
@@ -134,6 +147,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         self.record_grpc_status(grpc_status(&head.headers));
         upstream.permit.record_response();
         let mut body = BodyForwarder::response(body);
+        body.compress(encoder);
         if upstream.permit.has_large_window() {
             body.exempt_from_budget();
         }

@@ -34,7 +34,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 
 /// Whether a request is the extended CONNECT of a WebSocket (RFC 8441).
-pub(super) fn is_websocket(head: &Request<()>) -> bool {
+pub(in crate::http2) fn is_websocket<B>(head: &Request<B>) -> bool {
     head.extensions()
         .get::<Protocol>()
         .is_some_and(|protocol| protocol.as_str().eq_ignore_ascii_case("websocket"))
@@ -48,7 +48,7 @@ fn websocket_key() -> Vec<u8> {
 impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Forwards the request and its response, and then the data of a WebSocket.
     pub(super) async fn forward_to_http1(&mut self, pooled: PoolClient) -> Result<(), ExchangeError> {
-        let limits = &Limits { peer: self.peer(), ..self.client.limits };
+        let limits = &Limits { peer: self.peer(), ..self.plan.limits(self.client.limits) };
         let key = is_websocket(&self.head).then(websocket_key);
         let mut request = encode_request(&self.head, self.request_body.is_sent(), key.as_deref(), limits)
             .map_err(ProxyError::invalid_request)?;

@@ -108,6 +108,8 @@ pub(super) fn gateway_delta(
         backends: vec![WeightedBackend { backend, weight: 1, filters: Default::default() }],
         timeouts: Default::default(),
         retry: None,
+        policies: Vec::new(),
+        session_persistence: None,
     };
     let host = |listener: &Listener| {
         let key = VirtualHostKey { listener: listener.name.clone(), hostname: HostPattern::ANY };

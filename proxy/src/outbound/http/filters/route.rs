@@ -27,10 +27,12 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
             return Poll::Ready(FilterAction::Continue);
         };
         let (mut decision, request) = (RouteDecision::new(context.plan, selector), context.request);
-        if let Some(affinity) = routing.affinity() {
+        let found = routing.matcher.as_ref().map(|matcher| (matcher, matcher.find(request)));
+        let of_rule = found.and_then(|(_, matched)| matched?.rule.session_persistence.as_deref());
+        if let Some(affinity) = of_rule.or(routing.affinity()) {
             decision.affinity = RequestAffinity::of(affinity, request, || client.address_hash());
         }
-        match routing.matcher.as_ref().map(|matcher| (matcher, matcher.find(request))) {
+        match found {
             None => decision.apply_policy(routing, None),
             Some((_, None)) => decision.reject(no_route_error(&client.service, routing).for_request(request)),
             Some((matcher, Some(matched))) => {

@@ -12,7 +12,7 @@ use sealane_core::net::sni::ServerName;
 /// A policy that allows only callers from `namespace`.
 fn only(namespace: &str, mode: PolicyMode) -> AccessTable {
     let rules = vec![AccessRule { namespaces: vec![namespace.to_owned()], ..AccessRule::default() }];
-    AccessTable::from_iter([AccessPolicy { name: format!("shop/only-{namespace}"), mode, rules }])
+    AccessTable::from_iter([AccessPolicy::new(format!("shop/only-{namespace}"), mode, rules)])
 }
 
 /// Makes a local call on a dedicated connection, from a pod of `from` to a proxy of `to`.

@@ -10,6 +10,7 @@ use crate::config::workload_index::SourceWorkload;
 use crate::identity::DelegatedCertCache;
 use crate::role::tests::gateway_ports::assign_source;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use sealane_route::access::AuthorizerKind;
 use sealane_route::access::AuthorizerProtocol::{Grpc, Http};
 use sealane_route::access::{AccessRule, Authorizer, PathPattern, PolicyMode};
 use sealane_trust::tls::TrustDomainPolicy;
@@ -26,7 +27,7 @@ fn policy(app: SocketAddr, mode: PolicyMode, authorizer: Authorizer) -> AccessTa
     let on_port = AccessRule { ports: vec![app.port()], ..AccessRule::default() };
     let asking = AccessRule { authorizer: Some(Arc::new(authorizer)), ..on_port.clone() };
     let public = AccessRule { paths: vec![PathPattern::parse("/public").unwrap()], ..on_port };
-    AccessTable::from_iter([AccessPolicy { name: "shop/cart".to_owned(), mode, rules: vec![asking, public] }])
+    AccessTable::from_iter([AccessPolicy::new("shop/cart", mode, vec![asking, public])])
 }
 
 fn plaintext(application: SocketAddr) -> LocalEndpointItem {
@@ -267,7 +268,11 @@ async fn every_failure_gets_503_with_its_cause() {
             vec![],
             "the Service shop/cart does not exist",
         ),
-        (Authorizer { is_import: true, ..authorizer(Http) }, vec![], "auth/opa is not imported"),
+        (
+            Authorizer { kind: AuthorizerKind::ServiceImport, ..authorizer(Http) },
+            vec![],
+            "auth/opa is not imported",
+        ),
         (Authorizer { port: 81, ..authorizer(Http) }, vec![], "auth/opa has no TCP port 81"),
         (authorizer(Grpc), vec![], "auth/opa: it has no ready endpoint"),
         (authorizer(Grpc), vec![closed_address()], "auth/opa: "),
@@ -332,7 +337,8 @@ async fn loop_of_authorizers_ends_without_a_timeout() {
 #[tokio::test]
 async fn import_can_be_the_authorizer() {
     let (mut mesh, mut app, mut server) =
-        protected(Authorizer { service: service(), is_import: true, ..authorizer(Http) }).await;
+        protected(Authorizer { service: service(), kind: AuthorizerKind::ServiceImport, ..authorizer(Http) })
+            .await;
     let ProxyChain { east, west, .. } = &mesh.chain;
     let mut remote = TestProxy::new(east, "ns/shop/sa/opa");
     remote.apply(vec![ConfigItem::Peer(east.peer(true)), ConfigItem::Peer(west.peer(false))]);
@@ -375,6 +381,7 @@ async fn gateway_asks_with_the_delegated_identity_of_the_called_pod() {
         name: "auth/opa".to_owned(),
         mode: PolicyMode::Enforce,
         rules,
+        route: None,
     }]);
     let (_sidecar, meshed) = meshed_authorizer(west, server.address, only_cart).await;
     let workload = |namespace: &str| SourceWorkload {

@@ -11,7 +11,7 @@ const BAD_TOKEN: &str = "AccessPolicy shop/cart rules[0]: the token is not a sig
 
 fn enforce(mesh: &mut TestMesh, rule: AccessRule) {
     let rules = vec![AccessRule { ports: vec![mesh.pods[0].app.port()], ..rule }];
-    let policy = AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Enforce, rules };
+    let policy = AccessPolicy::new("shop/cart", PolicyMode::Enforce, rules);
     mesh.access = AccessTable::from_iter([policy]);
     mesh.configure();
     for proxy in [&mesh.chain.client, &mesh.pods[0].proxy] {
@@ -84,6 +84,7 @@ async fn a_tap_shows_what_an_audit_policy_would_refuse() {
             name: "shop/cart".to_owned(),
             mode: PolicyMode::Audit,
             rules,
+            route: None,
         }]);
         mesh.configure();
         let sinks = &mesh.pods[0].proxy.context.metrics.sinks;

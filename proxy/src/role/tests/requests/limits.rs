@@ -205,7 +205,7 @@ async fn denied_caller_gets_403() {
     for mode in MODES {
         let (mut mesh, mut app) = RawApp::meshed(mode).await;
         let rules = vec![AccessRule { namespaces: vec!["pay".to_owned()], ..AccessRule::default() }];
-        let policy = AccessPolicy { name: "shop/only-pay".to_owned(), mode: PolicyMode::Enforce, rules };
+        let policy = AccessPolicy::new("shop/only-pay", PolicyMode::Enforce, rules);
         mesh.access = AccessTable::from_iter([policy]);
         mesh.configure();
         expect_error_in_all_protocols(&mesh, 403, "7", "http_request_denied").await;

@@ -31,7 +31,7 @@ fn rule(app: SocketAddr, methods: &[&str], path: &str) -> AccessRule {
 }
 
 fn policy(mode: PolicyMode, rules: Vec<AccessRule>) -> AccessTable {
-    AccessTable::from_iter([AccessPolicy { name: "shop/cart".to_owned(), mode, rules }])
+    AccessTable::from_iter([AccessPolicy::new("shop/cart", mode, rules)])
 }
 
 /// Allows only GET requests for `path`.

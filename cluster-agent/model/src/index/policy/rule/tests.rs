@@ -2,6 +2,7 @@ use super::super::tests::reduce;
 use super::*;
 use sealane_core::name::ServiceKey;
 use sealane_jwt::testing::TestKey;
+use sealane_route::access::AuthorizerKind;
 use sealane_route::access::{Authorizer, AuthorizerProtocol};
 use serde_json::json;
 use std::time::Duration;
@@ -85,7 +86,10 @@ fn key_sources_are_limited_and_an_invalid_policy_has_none() {
 fn authorizer_has_defaults_and_the_age_of_its_policy() {
     let plain = Authorizer {
         service: ServiceKey::parse("shop/opa").unwrap(),
-        is_import: false,
+        kind: AuthorizerKind::Service,
+        path: String::new(),
+        admit_statuses: Vec::new(),
+        client_headers: Vec::new(),
         port: 9191,
         protocol: AuthorizerProtocol::Http,
         timeout: Duration::from_secs(1),
@@ -105,7 +109,7 @@ fn authorizer_has_defaults_and_the_age_of_its_policy() {
         crate::index::IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut vec![]).unwrap();
     let full = Authorizer {
         service: ServiceKey::parse("auth/opa").unwrap(),
-        is_import: true,
+        kind: AuthorizerKind::ServiceImport,
         timeout: Authorizer::MAX_TIMEOUT,
         path_prefix: "/check".into(),
         request_headers: vec!["cookie".into()],

@@ -99,6 +99,7 @@ impl TestMesh {
             while let Ok((mut stream, _)) = socket.accept().await {
                 stream.set_nodelay(true).unwrap();
                 let tls = tls_listener.map(|name| ClientTls {
+                    server_name: name.replace("wildcard", "a") + ".shop.test",
                     listener: name.to_owned(),
                     validation: None,
                     is_http2: false,

@@ -77,6 +77,7 @@ async fn denied_connections_and_plaintext_requests_name_their_callers() {
             name: "shop/cart".to_owned(),
             mode: PolicyMode::Enforce,
             rules,
+            route: None,
         }]);
         mesh.configure();
     };
