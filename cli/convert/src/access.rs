@@ -11,8 +11,7 @@ use crate::matches::{RequestMatch, TextMatch};
 use crate::rule_spec::rule_spec;
 use crate::scope::{GatewayScope, PodScope};
 use crate::scope_index::ScopeIndex;
-use sealane_route::access::RuleAction;
-use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
+use sealane_route::access::{AccessRule, PathPattern, PolicyMode, RuleAction};
 use sealane_route::spec::{AccessPolicySpec, MAX_LIST_ITEMS, PodMtlsMode, TargetRef, to_json};
 use serde_json::Value;
 
@@ -165,6 +164,10 @@ fn without_all_ports(rule: &AccessRule, gateway: &GatewayScope) -> AccessRule {
     let mut rule = rule.clone();
     if gateway.http_ports.iter().chain(&gateway.tcp_ports).all(|port| rule.has_port(*port)) {
         rule.ports.clear();
+        // `http` cannot be empty.
+        if rule.is_deny() && rule.is_http() && rule.paths.is_empty() && rule.hosts.is_empty() {
+            rule.paths.push(PathPattern::all());
+        }
     }
     if let RuleAction::Deny { exceptions } = &mut rule.action {
         exceptions.iter_mut().filter(|it| it.is_http()).for_each(|it| *it = without_all_ports(it, gateway));

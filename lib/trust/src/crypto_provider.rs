@@ -37,11 +37,11 @@ pub(crate) static EXTERNAL_SIGNATURE_ALGORITHMS: WebPkiSupportedAlgorithms = Web
     mapping: &[
         (
             SignatureScheme::ECDSA_NISTP384_SHA384,
-            &[algorithm::ECDSA_P384_SHA384, algorithm::ECDSA_P256_SHA384],
+            &[algorithm::ECDSA_P384_SHA384, algorithm::ECDSA_P256_SHA384, algorithm::ECDSA_P521_SHA384],
         ),
         (
             SignatureScheme::ECDSA_NISTP256_SHA256,
-            &[algorithm::ECDSA_P256_SHA256, algorithm::ECDSA_P384_SHA256],
+            &[algorithm::ECDSA_P256_SHA256, algorithm::ECDSA_P384_SHA256, algorithm::ECDSA_P521_SHA256],
         ),
         (
             SignatureScheme::ECDSA_NISTP521_SHA512,

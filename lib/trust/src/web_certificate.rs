@@ -74,15 +74,15 @@ impl CertifiedKey {
         presentable_key(chain.clone(), key).map(|_| parsed)
     }
 
-    /// Those of these DNS names and IP addresses for which the leaf is not valid.
+    /// Those of these DNS names and IP addresses for which the leaf is not valid. None if the verifier cannot read it, as
+    /// with an unknown critical extension: a client may still accept it.
     #[must_use]
     pub fn missing_names<'a>(&self, mut hosts: Vec<&'a str>) -> Vec<&'a str> {
         let leaf = CertificateDer::from(self.chain.first().map_or(&[][..], Vec::as_slice));
-        if let Ok(leaf) = ParsedCertificate::try_from(&leaf) {
-            hosts.retain(|host| {
-                !ServerName::try_from(*host).is_ok_and(|name| verify_server_name(&leaf, &name).is_ok())
-            });
-        }
+        let Ok(leaf) = ParsedCertificate::try_from(&leaf) else { return Vec::new() };
+        hosts.retain(|host| {
+            !ServerName::try_from(*host).is_ok_and(|name| verify_server_name(&leaf, &name).is_ok())
+        });
         hosts
     }
 }

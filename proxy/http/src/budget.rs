@@ -149,7 +149,7 @@ impl Drop for Reservation {
 pub(crate) fn exhausted() -> ProxyError {
     let (mib, share, kib) = (MAX_RESERVED_BYTES >> 20, MAX_PEER_BYTES >> 20, FREE_BYTES >> 10);
     let details = format!(
-        "the proxy's buffer budget ({mib} MiB, {share} MiB for each peer) is exhausted, so it takes no head above {kib} KiB"
+        "the proxy's buffer budget ({mib} MiB, {share} MiB for each peer) is exhausted, so it takes no head or buffered body above {kib} KiB"
     );
     ProxyError::new(ProxyErrorKind::MemoryLimit, &details)
 }

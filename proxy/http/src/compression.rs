@@ -43,6 +43,7 @@ impl ResponseCompression {
         let length =
             header("content-length").and_then(|text| str::from_utf8(&text).ok()?.parse::<u64>().ok());
         let is_compressible = status >= 200
+            && status != 205
             && header("content-type").is_some_and(|kind| self.settings.includes_type(&kind))
             && length.is_none_or(|length| length >= self.settings.min_bytes.max(1).into())
             && ["content-encoding", "content-range", "trailer"]

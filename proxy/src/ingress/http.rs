@@ -78,8 +78,6 @@ struct ConnectionState<'a> {
     access: ClientAccess,
     request_limiter: Arc<RequestLimiter>,
     metrics: BackendMetricsCache,
-    /// The listener's port, for `X-Forwarded-Port`.
-    port_text: String,
     /// Closes the connection gracefully, because no listener would accept its handshake any more.
     outdated: Notify,
 }
@@ -92,14 +90,6 @@ impl ConnectionState<'_> {
             return Err(ProxyError::new(ProxyErrorKind::Misdirected, details));
         }
         Ok(())
-    }
-
-    fn forwarded_port(&self, origin: &ClientOrigin) -> &str {
-        match origin.dialled(&self.peer, self.client.port).port {
-            443 => "443",
-            80 => "80",
-            _ => &self.port_text,
-        }
     }
 }
 
@@ -157,7 +147,6 @@ pub(crate) async fn serve(
         access: ClientAccess::new(context, client.port),
         request_limiter,
         metrics: BackendMetricsCache::default(),
-        port_text: client.port.to_string(),
         outdated: Notify::new(),
         client,
     };

@@ -110,7 +110,7 @@ impl PortServer for IngressServer {
 
 impl IngressServer {
     pub(crate) fn new(context: Arc<ProxyContext>) -> Arc<Self> {
-        let warnings = TokenBucket::new(WARNINGS_PER_SECOND, MAX_WARNING_BURST, Instant::now().into_std());
+        let warnings = TokenBucket::new(MAX_WARNING_BURST, WARNINGS_PER_SECOND, Instant::now().into_std());
         let limiter = ConnectionLimiter::new(ListenerLimits::default());
         Arc::new(IngressServer { context, limiter, certificate_warnings: Mutex::new(warnings) })
     }

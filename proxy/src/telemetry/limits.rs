@@ -58,7 +58,7 @@ impl LastRefusal {
             }
             RejectReason::NoProxyHeader | RejectReason::InvalidProxyHeader => (
                 &self.client,
-                "the address is in trustedProxies, but sends no valid PROXY protocol v2 header",
+                "the address is in proxyProtocolSources or trustedProxies, but sends no valid PROXY protocol header",
             ),
             _ => return,
         };

@@ -49,7 +49,6 @@ spec:
     - ports:
         - {port: 5353, protocol: UDP}
         - {port: 5353, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -130,7 +129,6 @@ spec:
       app.kubernetes.io/name: sealane
       app.kubernetes.io/instance: sealane
       app.kubernetes.io/component: gateway
-
 ---
 # Source: sealane-cluster/templates/gateway.yaml
 apiVersion: v1
@@ -148,7 +146,6 @@ metadata:
     helm.sh/chart: sealane-cluster-0.5.0
 # Gateways have no API server permissions. Their pods get a token that only the agent accepts.
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 apiVersion: v1
@@ -166,7 +163,6 @@ metadata:
     helm.sh/chart: sealane-cluster-0.5.0
 # The pod spec requests its token explicitly.
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -183,7 +179,6 @@ metadata:
     app.kubernetes.io/part-of: sealane
     app.kubernetes.io/version: 0.5.0
     helm.sh/chart: sealane-cluster-0.5.0
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 # Each rule has its reason beside it. RBAC.md lists the same rules, and a test compares them. This role has no access to
@@ -289,7 +284,6 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 # Tenants: users who can view a namespace can read its exports, imports and policies.
@@ -331,7 +325,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -388,7 +381,6 @@ rules:
     resources: [statefulsets]
     resourceNames: [sealane-agent]
     verbs: [get]
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -407,7 +399,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -433,7 +424,6 @@ spec:
     app.kubernetes.io/component: agent
   ports:
     - {name: proxies, port: 7450, targetPort: proxies, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -461,7 +451,6 @@ spec:
   ports:
     - {name: proxies, port: 7450, targetPort: proxies, protocol: TCP}
     - {name: admin, port: 7451, targetPort: admin, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -488,7 +477,6 @@ spec:
   ports:
     - {name: dns, port: 53, targetPort: dns, protocol: UDP}
     - {name: dns-tcp, port: 53, targetPort: dns-tcp, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/gateway.yaml
 apiVersion: v1
@@ -635,6 +623,8 @@ spec:
                     - {key: roots.pem, path: roots.pem}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
+      nodeSelector:
+        kubernetes.io/os: linux
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -652,7 +642,6 @@ spec:
               app.kubernetes.io/name: sealane
               app.kubernetes.io/instance: sealane
               app.kubernetes.io/component: gateway
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: apps/v1
@@ -765,6 +754,8 @@ spec:
           secret: {secretName: sealane-join-token, optional: true, defaultMode: 0400}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
+      nodeSelector:
+        kubernetes.io/os: linux
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -797,7 +788,6 @@ spec:
   # The volume's data belongs to one cluster membership, so it is deleted with the release.
   # Scaling keeps it, because it has the only copy of the replica's observed calls.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}
-
 ---
 # Source: sealane-cluster/templates/node-admission-policy.yaml
 # In node mode the agent may patch pods/status. RBAC cannot limit that to fields, so it includes every pod's labels, addresses and
@@ -860,7 +850,6 @@ spec:
         && variables.status.all(side, side.all(key, key == 'conditions'
         || variables.status.all(other, key in other && other[key] == side[key])))
       message: Sealane's agent may change nothing in a pod's status except the condition sealane.dev/NodeProxy
-
 ---
 # Source: sealane-cluster/templates/node-admission-policy.yaml
 apiVersion: admissionregistration.k8s.io/v1

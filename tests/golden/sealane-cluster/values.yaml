@@ -92,7 +92,6 @@ metadata:
     helm.sh/chart: sealane-cluster-0.5.0
 # The pod spec requests its token explicitly.
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -109,7 +108,6 @@ metadata:
     app.kubernetes.io/part-of: sealane
     app.kubernetes.io/version: 0.5.0
     helm.sh/chart: sealane-cluster-0.5.0
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 # Each rule has its reason beside it. RBAC.md lists the same rules, and a test compares them. This role has no access to
@@ -215,7 +213,6 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 # Tenants: users who can view a namespace can read its exports, imports and policies.
@@ -257,7 +254,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -314,7 +310,6 @@ rules:
     resources: [statefulsets]
     resourceNames: [sealane-agent]
     verbs: [get]
-
 ---
 # Source: sealane-cluster/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -333,7 +328,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-agent}
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: sealane-system}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -359,7 +353,6 @@ spec:
     app.kubernetes.io/component: agent
   ports:
     - {name: proxies, port: 7450, targetPort: proxies, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -387,7 +380,6 @@ spec:
   ports:
     - {name: proxies, port: 7450, targetPort: proxies, protocol: TCP}
     - {name: admin, port: 7451, targetPort: admin, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: v1
@@ -414,7 +406,6 @@ spec:
   ports:
     - {name: dns, port: 53, targetPort: dns, protocol: UDP}
     - {name: dns-tcp, port: 53, targetPort: dns-tcp, protocol: TCP}
-
 ---
 # Source: sealane-cluster/templates/agent.yaml
 apiVersion: apps/v1
@@ -526,6 +517,8 @@ spec:
           secret: {secretName: sealane-join-token, optional: true, defaultMode: 0400}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
+      nodeSelector:
+        kubernetes.io/os: linux
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -558,7 +551,6 @@ spec:
   # The volume's data belongs to one cluster membership, so it is deleted with the release.
   # Scaling keeps it, because it has the only copy of the replica's observed calls.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}
-
 ---
 # Source: sealane-cluster/templates/node-admission-policy.yaml
 # In node mode the agent may patch pods/status. RBAC cannot limit that to fields, so it includes every pod's labels, addresses and
@@ -621,7 +613,6 @@ spec:
         && variables.status.all(side, side.all(key, key == 'conditions'
         || variables.status.all(other, key in other && other[key] == side[key])))
       message: Sealane's agent may change nothing in a pod's status except the condition sealane.dev/NodeProxy
-
 ---
 # Source: sealane-cluster/templates/node-admission-policy.yaml
 apiVersion: admissionregistration.k8s.io/v1

@@ -94,8 +94,8 @@ data:
               of Sealane's agent applies to the pods of every namespace. If several policies
               apply to a pod, a call needs to be allowed by only one of them. A matching
               deny rule overrides every allow rule. If targetRef is set, the policy does
-              not protect pods, but a Gateway or an exit (an egress gateway for an outside
-              host).
+              not protect pods, but a Gateway, a route of a Gateway, or an exit (an egress
+              gateway for an outside host).
             properties:
               apiVersion:
                 type: string
@@ -295,6 +295,57 @@ data:
                                   nullable: true
                                   type: array
                                   x-kubernetes-list-type: atomic
+                                headers:
+                                  description: Conditions on request headers, which must
+                                    all hold. In a value, * matches any characters.
+                                  items:
+                                    properties:
+                                      name:
+                                        description: The header's name.
+                                        maxLength: 256
+                                        pattern: ^[A-Za-z0-9._-]+$
+                                        type: string
+                                      notValues:
+                                        description: The header must be absent, or have
+                                          none of these values.
+                                        items:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        maxItems: 64
+                                        minItems: 1
+                                        nullable: true
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                      values:
+                                        description: The header must have one of these
+                                          values.
+                                        items:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        maxItems: 64
+                                        minItems: 1
+                                        nullable: true
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                    required:
+                                    - name
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    x-kubernetes-validations:
+                                    - message: has an unknown field, or a field without
+                                        a value; its fields are name, values, notValues
+                                      rule: 'size(dyn(self)) == (has(self.name) ? 1 :
+                                        0) + (has(self.values) ? 1 : 0) + (has(self.notValues)
+                                        ? 1 : 0)'
+                                    - message: needs values or notValues
+                                      rule: has(self.values) || has(self.notValues)
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
                                 hosts:
                                   description: For a Gateway, the requested host names.
                                     A leading *. matches one or more labels.
@@ -342,13 +393,14 @@ data:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 paths:
-                                  description: 'The request''s path: exact, or a prefix
-                                    such as /public/*. For gRPC, /package.Service/Method
-                                    or /package.Service/*.'
+                                  description: 'The request''s path: exact, a prefix such
+                                    as /public/* or /admin*, a suffix such as *.js, or
+                                    a template in which {*} is one segment and {**} several.
+                                    For gRPC, /package.Service/Method or /package.Service/*.'
                                   items:
                                     maxLength: 1024
                                     minLength: 1
-                                    pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                    pattern: ^(\*(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*)?(/(\.*([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*|\{\*\*?\}))*(/|/\.*\*|\*)?$
                                     type: string
                                   maxItems: 64
                                   minItems: 1
@@ -369,11 +421,20 @@ data:
                                   x-kubernetes-list-type: atomic
                                 token:
                                   description: The JSON Web Token (JWT) that a request
-                                    needs as its bearer token. The token rules of one
-                                    policy may use at most 16 different sources of signing
-                                    keys.
+                                    needs. The token rules of one policy may use at most
+                                    16 different sources of signing keys.
                                   nullable: true
                                   properties:
+                                    allowPlaintextJwks:
+                                      description: Whether jwksUri may be the http URL
+                                        of a Service of this cluster.
+                                      nullable: true
+                                      type: boolean
+                                    anyAudience:
+                                      description: Whether the claim aud is not checked.
+                                        Then require another claim, such as client_id.
+                                      nullable: true
+                                      type: boolean
                                     audiences:
                                       description: The accepted values of the claim aud,
                                         each up to 512 bytes.
@@ -383,6 +444,7 @@ data:
                                         type: string
                                       maxItems: 64
                                       minItems: 1
+                                      nullable: true
                                       type: array
                                       x-kubernetes-list-type: atomic
                                     caBundle:
@@ -393,6 +455,18 @@ data:
                                       nullable: true
                                       pattern: '-----END CERTIFICATE-----\s*$'
                                       type: string
+                                    claimHeaders:
+                                      additionalProperties:
+                                        maxLength: 512
+                                        minLength: 1
+                                        type: string
+                                      description: The request headers that get the value
+                                        of a claim, as header and claim. A client cannot
+                                        set them.
+                                      maxProperties: 16
+                                      minProperties: 1
+                                      nullable: true
+                                      type: object
                                     claims:
                                       additionalProperties:
                                         items:
@@ -415,6 +489,69 @@ data:
                                       x-kubernetes-validations:
                                       - message: a claim has no value
                                         rule: self.all(name, dyn(self[name]) != null)
+                                    clusterKeys:
+                                      description: Whether the keys are those of this
+                                        cluster's API server, which signs ServiceAccount
+                                        tokens.
+                                      nullable: true
+                                      type: boolean
+                                    from:
+                                      description: Where a request has its token. The
+                                        default is the bearer token of the header Authorization.
+                                      items:
+                                        properties:
+                                          cookie:
+                                            description: The name of a cookie.
+                                            maxLength: 512
+                                            minLength: 1
+                                            nullable: true
+                                            type: string
+                                          header:
+                                            description: The name of a header.
+                                            maxLength: 256
+                                            nullable: true
+                                            pattern: ^[A-Za-z0-9._-]+$
+                                            type: string
+                                          prefix:
+                                            description: The text before the token in
+                                              the header. For Authorization, the default
+                                              is Bearer and a space.
+                                            maxLength: 512
+                                            minLength: 1
+                                            nullable: true
+                                            type: string
+                                          queryParameter:
+                                            description: The name of a query parameter.
+                                            maxLength: 512
+                                            minLength: 1
+                                            nullable: true
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                        x-kubernetes-validations:
+                                        - message: has an unknown field, or a field without
+                                            a value; its fields are header, prefix, cookie,
+                                            queryParameter
+                                          rule: 'size(dyn(self)) == (has(self.header)
+                                            ? 1 : 0) + (has(self.prefix) ? 1 : 0) + (has(self.cookie)
+                                            ? 1 : 0) + (has(self.queryParameter) ? 1 :
+                                            0)'
+                                        - message: must have exactly one of header, cookie
+                                            and queryParameter; only a header has a prefix
+                                          rule: 'has(self.header) ? !has(self.cookie)
+                                            && !has(self.queryParameter) : size(dyn(self))
+                                            == 1 && !has(self.prefix)'
+                                      maxItems: 16
+                                      minItems: 1
+                                      nullable: true
+                                      type: array
+                                      x-kubernetes-list-type: atomic
+                                    fromAuthorizer:
+                                      description: Whether the token may be in a header
+                                        that the request's authorizer sets. The authorizer
+                                        is then asked first.
+                                      nullable: true
+                                      type: boolean
                                     issuer:
                                       description: The exact value of the claim iss, up
                                         to 2048 bytes. If neither jwksUri nor jwks is
@@ -434,39 +571,65 @@ data:
                                         instead of discovery. Up to 2048 bytes.
                                       maxLength: 2048
                                       nullable: true
-                                      pattern: ^https://[^\s/?#@]+([/?][^\s#]*)?$
+                                      pattern: ^https?://[^\s/?#@]+([/?][^\s#]*)?$
+                                      type: string
+                                    optional:
+                                      description: Whether a request without a token passes
+                                        too. One with an invalid token does not.
+                                      nullable: true
+                                      type: boolean
+                                    payloadHeader:
+                                      description: The request header that gets the token's
+                                        payload in base64url. A client cannot set it.
+                                      maxLength: 256
+                                      nullable: true
+                                      pattern: ^[A-Za-z0-9._-]+$
                                       type: string
                                   required:
                                   - issuer
-                                  - audiences
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                   x-kubernetes-validations:
                                   - message: has an unknown field, or a field without
                                       a value; its fields are issuer, audiences, claims,
-                                      jwksUri, jwks, caBundle
+                                      jwksUri, jwks, caBundle, anyAudience, optional,
+                                      from, fromAuthorizer, claimHeaders, payloadHeader,
+                                      clusterKeys, allowPlaintextJwks
                                     rule: 'size(dyn(self)) == (has(self.issuer) ? 1 :
                                       0) + (has(self.audiences) ? 1 : 0) + (has(self.claims)
                                       ? 1 : 0) + (has(self.jwksUri) ? 1 : 0) + (has(self.jwks)
-                                      ? 1 : 0) + (has(self.caBundle) ? 1 : 0)'
+                                      ? 1 : 0) + (has(self.caBundle) ? 1 : 0) + (has(self.anyAudience)
+                                      ? 1 : 0) + (has(self.optional) ? 1 : 0) + (has(self.from)
+                                      ? 1 : 0) + (has(self.fromAuthorizer) ? 1 : 0) +
+                                      (has(self.claimHeaders) ? 1 : 0) + (has(self.payloadHeader)
+                                      ? 1 : 0) + (has(self.clusterKeys) ? 1 : 0) + (has(self.allowPlaintextJwks)
+                                      ? 1 : 0)'
+                                  - message: needs either audiences or anyAudience
+                                    rule: has(self.audiences) != (has(self.anyAudience)
+                                      && self.anyAudience)
+                                  - message: jwksUri must be an https URL, unless allowPlaintextJwks
+                                      is set
+                                    rule: '!has(self.jwksUri) || self.jwksUri.startsWith(''https://'')
+                                      || has(self.allowPlaintextJwks) && self.allowPlaintextJwks'
                                   - message: jwks needs no server; remove it, or jwksUri
                                       and caBundle
                                     rule: '!has(self.jwks) || !(has(self.jwksUri) || has(self.caBundle))'
                                   - message: issuer must be an https URL for OIDC discovery;
                                       for another issuer, set jwksUri or jwks
-                                    rule: has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                                    rule: has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys)
+                                      || self.issuer.startsWith('https://')
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               x-kubernetes-validations:
                               - message: has an unknown field, or a field without a value;
                                   its fields are identities, clusters, namespaces, ports,
-                                  hosts, addresses, methods, paths, token
+                                  hosts, addresses, methods, paths, headers, token
                                 rule: 'size(dyn(self)) == (has(self.identities) ? 1 :
                                   0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
                                   ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts)
                                   ? 1 : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
-                                  ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
-                                  ? 1 : 0)'
+                                  ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.headers)
+                                  ? 1 : 0) + (has(self.token) ? 1 : 0)'
                               - message: is empty, and would exempt every caller; fill
                                   it in, or remove it
                                 rule: size(dyn(self)) > 0
@@ -495,6 +658,57 @@ data:
                                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                       type: string
                                     maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  headers:
+                                    description: Conditions on request headers, which
+                                      must all hold. In a value, * matches any characters.
+                                    items:
+                                      properties:
+                                        name:
+                                          description: The header's name.
+                                          maxLength: 256
+                                          pattern: ^[A-Za-z0-9._-]+$
+                                          type: string
+                                        notValues:
+                                          description: The header must be absent, or have
+                                            none of these values.
+                                          items:
+                                            maxLength: 512
+                                            minLength: 1
+                                            type: string
+                                          maxItems: 64
+                                          minItems: 1
+                                          nullable: true
+                                          type: array
+                                          x-kubernetes-list-type: atomic
+                                        values:
+                                          description: The header must have one of these
+                                            values.
+                                          items:
+                                            maxLength: 512
+                                            minLength: 1
+                                            type: string
+                                          maxItems: 64
+                                          minItems: 1
+                                          nullable: true
+                                          type: array
+                                          x-kubernetes-list-type: atomic
+                                      required:
+                                      - name
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                      x-kubernetes-validations:
+                                      - message: has an unknown field, or a field without
+                                          a value; its fields are name, values, notValues
+                                        rule: 'size(dyn(self)) == (has(self.name) ? 1
+                                          : 0) + (has(self.values) ? 1 : 0) + (has(self.notValues)
+                                          ? 1 : 0)'
+                                      - message: needs values or notValues
+                                        rule: has(self.values) || has(self.notValues)
+                                    maxItems: 16
                                     minItems: 1
                                     nullable: true
                                     type: array
@@ -546,13 +760,14 @@ data:
                                     type: array
                                     x-kubernetes-list-type: atomic
                                   paths:
-                                    description: 'The request''s path: exact, or a prefix
-                                      such as /public/*. For gRPC, /package.Service/Method
-                                      or /package.Service/*.'
+                                    description: 'The request''s path: exact, a prefix
+                                      such as /public/* or /admin*, a suffix such as *.js,
+                                      or a template in which {*} is one segment and {**}
+                                      several. For gRPC, /package.Service/Method or /package.Service/*.'
                                     items:
                                       maxLength: 1024
                                       minLength: 1
-                                      pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                      pattern: ^(\*(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*)?(/(\.*([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*|\{\*\*?\}))*(/|/\.*\*|\*)?$
                                       type: string
                                     maxItems: 64
                                     minItems: 1
@@ -573,11 +788,20 @@ data:
                                     x-kubernetes-list-type: atomic
                                   token:
                                     description: The JSON Web Token (JWT) that a request
-                                      needs as its bearer token. The token rules of one
-                                      policy may use at most 16 different sources of signing
-                                      keys.
+                                      needs. The token rules of one policy may use at
+                                      most 16 different sources of signing keys.
                                     nullable: true
                                     properties:
+                                      allowPlaintextJwks:
+                                        description: Whether jwksUri may be the http URL
+                                          of a Service of this cluster.
+                                        nullable: true
+                                        type: boolean
+                                      anyAudience:
+                                        description: Whether the claim aud is not checked.
+                                          Then require another claim, such as client_id.
+                                        nullable: true
+                                        type: boolean
                                       audiences:
                                         description: The accepted values of the claim
                                           aud, each up to 512 bytes.
@@ -587,6 +811,7 @@ data:
                                           type: string
                                         maxItems: 64
                                         minItems: 1
+                                        nullable: true
                                         type: array
                                         x-kubernetes-list-type: atomic
                                       caBundle:
@@ -597,6 +822,18 @@ data:
                                         nullable: true
                                         pattern: '-----END CERTIFICATE-----\s*$'
                                         type: string
+                                      claimHeaders:
+                                        additionalProperties:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        description: The request headers that get the
+                                          value of a claim, as header and claim. A client
+                                          cannot set them.
+                                        maxProperties: 16
+                                        minProperties: 1
+                                        nullable: true
+                                        type: object
                                       claims:
                                         additionalProperties:
                                           items:
@@ -619,6 +856,70 @@ data:
                                         x-kubernetes-validations:
                                         - message: a claim has no value
                                           rule: self.all(name, dyn(self[name]) != null)
+                                      clusterKeys:
+                                        description: Whether the keys are those of this
+                                          cluster's API server, which signs ServiceAccount
+                                          tokens.
+                                        nullable: true
+                                        type: boolean
+                                      from:
+                                        description: Where a request has its token. The
+                                          default is the bearer token of the header Authorization.
+                                        items:
+                                          properties:
+                                            cookie:
+                                              description: The name of a cookie.
+                                              maxLength: 512
+                                              minLength: 1
+                                              nullable: true
+                                              type: string
+                                            header:
+                                              description: The name of a header.
+                                              maxLength: 256
+                                              nullable: true
+                                              pattern: ^[A-Za-z0-9._-]+$
+                                              type: string
+                                            prefix:
+                                              description: The text before the token in
+                                                the header. For Authorization, the default
+                                                is Bearer and a space.
+                                              maxLength: 512
+                                              minLength: 1
+                                              nullable: true
+                                              type: string
+                                            queryParameter:
+                                              description: The name of a query parameter.
+                                              maxLength: 512
+                                              minLength: 1
+                                              nullable: true
+                                              type: string
+                                          type: object
+                                          x-kubernetes-preserve-unknown-fields: true
+                                          x-kubernetes-validations:
+                                          - message: has an unknown field, or a field
+                                              without a value; its fields are header,
+                                              prefix, cookie, queryParameter
+                                            rule: 'size(dyn(self)) == (has(self.header)
+                                              ? 1 : 0) + (has(self.prefix) ? 1 : 0) +
+                                              (has(self.cookie) ? 1 : 0) + (has(self.queryParameter)
+                                              ? 1 : 0)'
+                                          - message: must have exactly one of header,
+                                              cookie and queryParameter; only a header
+                                              has a prefix
+                                            rule: 'has(self.header) ? !has(self.cookie)
+                                              && !has(self.queryParameter) : size(dyn(self))
+                                              == 1 && !has(self.prefix)'
+                                        maxItems: 16
+                                        minItems: 1
+                                        nullable: true
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                      fromAuthorizer:
+                                        description: Whether the token may be in a header
+                                          that the request's authorizer sets. The authorizer
+                                          is then asked first.
+                                        nullable: true
+                                        type: boolean
                                       issuer:
                                         description: The exact value of the claim iss,
                                           up to 2048 bytes. If neither jwksUri nor jwks
@@ -638,40 +939,68 @@ data:
                                           set, instead of discovery. Up to 2048 bytes.
                                         maxLength: 2048
                                         nullable: true
-                                        pattern: ^https://[^\s/?#@]+([/?][^\s#]*)?$
+                                        pattern: ^https?://[^\s/?#@]+([/?][^\s#]*)?$
+                                        type: string
+                                      optional:
+                                        description: Whether a request without a token
+                                          passes too. One with an invalid token does not.
+                                        nullable: true
+                                        type: boolean
+                                      payloadHeader:
+                                        description: The request header that gets the
+                                          token's payload in base64url. A client cannot
+                                          set it.
+                                        maxLength: 256
+                                        nullable: true
+                                        pattern: ^[A-Za-z0-9._-]+$
                                         type: string
                                     required:
                                     - issuer
-                                    - audiences
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
                                     x-kubernetes-validations:
                                     - message: has an unknown field, or a field without
                                         a value; its fields are issuer, audiences, claims,
-                                        jwksUri, jwks, caBundle
+                                        jwksUri, jwks, caBundle, anyAudience, optional,
+                                        from, fromAuthorizer, claimHeaders, payloadHeader,
+                                        clusterKeys, allowPlaintextJwks
                                       rule: 'size(dyn(self)) == (has(self.issuer) ? 1
                                         : 0) + (has(self.audiences) ? 1 : 0) + (has(self.claims)
                                         ? 1 : 0) + (has(self.jwksUri) ? 1 : 0) + (has(self.jwks)
-                                        ? 1 : 0) + (has(self.caBundle) ? 1 : 0)'
+                                        ? 1 : 0) + (has(self.caBundle) ? 1 : 0) + (has(self.anyAudience)
+                                        ? 1 : 0) + (has(self.optional) ? 1 : 0) + (has(self.from)
+                                        ? 1 : 0) + (has(self.fromAuthorizer) ? 1 : 0)
+                                        + (has(self.claimHeaders) ? 1 : 0) + (has(self.payloadHeader)
+                                        ? 1 : 0) + (has(self.clusterKeys) ? 1 : 0) + (has(self.allowPlaintextJwks)
+                                        ? 1 : 0)'
+                                    - message: needs either audiences or anyAudience
+                                      rule: has(self.audiences) != (has(self.anyAudience)
+                                        && self.anyAudience)
+                                    - message: jwksUri must be an https URL, unless allowPlaintextJwks
+                                        is set
+                                      rule: '!has(self.jwksUri) || self.jwksUri.startsWith(''https://'')
+                                        || has(self.allowPlaintextJwks) && self.allowPlaintextJwks'
                                     - message: jwks needs no server; remove it, or jwksUri
                                         and caBundle
                                       rule: '!has(self.jwks) || !(has(self.jwksUri) ||
                                         has(self.caBundle))'
                                     - message: issuer must be an https URL for OIDC discovery;
                                         for another issuer, set jwksUri or jwks
-                                      rule: has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                                      rule: has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys)
+                                        || self.issuer.startsWith('https://')
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 x-kubernetes-validations:
                                 - message: has an unknown field, or a field without a
                                     value; its fields are identities, clusters, namespaces,
-                                    ports, hosts, addresses, methods, paths, token
+                                    ports, hosts, addresses, methods, paths, headers,
+                                    token
                                   rule: 'size(dyn(self)) == (has(self.identities) ? 1
                                     : 0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
                                     ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts)
                                     ? 1 : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
-                                    ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
-                                    ? 1 : 0)'
+                                    ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.headers)
+                                    ? 1 : 0) + (has(self.token) ? 1 : 0)'
                                 - message: is empty, and would exempt every caller; fill
                                     it in, or remove it
                                   rule: size(dyn(self)) > 0
@@ -717,6 +1046,57 @@ data:
                                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                     type: string
                                   maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                headers:
+                                  description: Conditions on request headers, which must
+                                    all hold. In a value, * matches any characters.
+                                  items:
+                                    properties:
+                                      name:
+                                        description: The header's name.
+                                        maxLength: 256
+                                        pattern: ^[A-Za-z0-9._-]+$
+                                        type: string
+                                      notValues:
+                                        description: The header must be absent, or have
+                                          none of these values.
+                                        items:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        maxItems: 64
+                                        minItems: 1
+                                        nullable: true
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                      values:
+                                        description: The header must have one of these
+                                          values.
+                                        items:
+                                          maxLength: 512
+                                          minLength: 1
+                                          type: string
+                                        maxItems: 64
+                                        minItems: 1
+                                        nullable: true
+                                        type: array
+                                        x-kubernetes-list-type: atomic
+                                    required:
+                                    - name
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    x-kubernetes-validations:
+                                    - message: has an unknown field, or a field without
+                                        a value; its fields are name, values, notValues
+                                      rule: 'size(dyn(self)) == (has(self.name) ? 1 :
+                                        0) + (has(self.values) ? 1 : 0) + (has(self.notValues)
+                                        ? 1 : 0)'
+                                    - message: needs values or notValues
+                                      rule: has(self.values) || has(self.notValues)
+                                  maxItems: 16
                                   minItems: 1
                                   nullable: true
                                   type: array
@@ -768,13 +1148,14 @@ data:
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 paths:
-                                  description: 'The request''s path: exact, or a prefix
-                                    such as /public/*. For gRPC, /package.Service/Method
-                                    or /package.Service/*.'
+                                  description: 'The request''s path: exact, a prefix such
+                                    as /public/* or /admin*, a suffix such as *.js, or
+                                    a template in which {*} is one segment and {**} several.
+                                    For gRPC, /package.Service/Method or /package.Service/*.'
                                   items:
                                     maxLength: 1024
                                     minLength: 1
-                                    pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                    pattern: ^(\*(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*)?(/(\.*([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*|\{\*\*?\}))*(/|/\.*\*|\*)?$
                                     type: string
                                   maxItems: 64
                                   minItems: 1
@@ -799,12 +1180,13 @@ data:
                               x-kubernetes-validations:
                               - message: has an unknown field, or a field without a value;
                                   its fields are identities, clusters, namespaces, ports,
-                                  hosts, addresses, methods, paths
+                                  hosts, addresses, methods, paths, headers
                                 rule: 'size(dyn(self)) == (has(self.identities) ? 1 :
                                   0) + (has(self.clusters) ? 1 : 0) + (has(self.namespaces)
                                   ? 1 : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts)
                                   ? 1 : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
-                                  ? 1 : 0) + (has(self.paths) ? 1 : 0)'
+                                  ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.headers)
+                                  ? 1 : 0)'
                             identities:
                               description: The callers' SPIFFE IDs. The wildcard * matches
                                 any characters.
@@ -863,15 +1245,16 @@ data:
                           - message: an exception with methods, paths or a token needs
                               deny.http
                             rule: has(self.http) || !(has(self.except) && (has(self.except.methods)
-                              || has(self.except.paths) || has(self.except.token)) ||
-                              has(self.exceptAny) && self.exceptAny.exists(e, has(e.methods)
-                              || has(e.paths) || has(e.token)))
+                              || has(self.except.paths) || has(self.except.headers) ||
+                              has(self.except.token)) || has(self.exceptAny) && self.exceptAny.exists(e,
+                              has(e.methods) || has(e.paths) || has(e.headers) || has(e.token)))
                           - message: http needs methods or paths, unless an exception
                               has methods, paths or a token
                             rule: '!has(self.http) || has(self.http.methods) || has(self.http.paths)
-                              || has(self.except) && (has(self.except.methods) || has(self.except.paths)
-                              || has(self.except.token)) || has(self.exceptAny) && self.exceptAny.exists(e,
-                              has(e.methods) || has(e.paths) || has(e.token))'
+                              || has(self.http.headers) || has(self.except) && (has(self.except.methods)
+                              || has(self.except.paths) || has(self.except.headers) ||
+                              has(self.except.token)) || has(self.exceptAny) && self.exceptAny.exists(e,
+                              has(e.methods) || has(e.paths) || has(e.headers) || has(e.token))'
                         hosts:
                           description: For a Gateway, the requested host names. A leading
                             *. matches one or more labels.
@@ -908,11 +1291,48 @@ data:
                                 (ext_authz).
                               nullable: true
                               properties:
+                                admitStatuses:
+                                  description: For an HTTP authorizer, the statuses that
+                                    admit a request. The default is only 200.
+                                  items:
+                                    format: int32
+                                    maximum: 299
+                                    minimum: 200
+                                    type: integer
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                clientHeaders:
+                                  description: The headers that are copied from an allowing
+                                    response to the client's response, such as Set-Cookie.
+                                  items:
+                                    description: Host, sealane-client-id, and framing
+                                      and connection headers cannot be listed.
+                                    maxLength: 256
+                                    pattern: ^([A-Za-z0-9._-]+|\*)$
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: Host, sealane-client-id, and framing and
+                                        connection headers cannot be listed
+                                      rule: '!(self.lowerAscii() in [''connection'', ''content-length'',
+                                        ''expect'', ''host'', ''http2-settings'', ''keep-alive'',
+                                        ''proxy-connection'', ''te'', ''trailer'', ''transfer-encoding'',
+                                        ''upgrade'', ''sealane-client-id''])'
+                                  maxItems: 64
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
                                 kind:
                                   description: The service's kind. The default is Service.
+                                    Pod means a loopback port of the protected pod, without
+                                    a service.
                                   enum:
                                   - Service
                                   - ServiceImport
+                                  - Pod
                                   nullable: true
                                   type: string
                                 namespace:
@@ -921,6 +1341,15 @@ data:
                                   maxLength: 63
                                   nullable: true
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                  type: string
+                                path:
+                                  description: For an HTTP authorizer, the path of every
+                                    check, such as /oauth2/auth. The request's path is
+                                    then in X-Forwarded-Uri.
+                                  maxLength: 1024
+                                  minLength: 1
+                                  nullable: true
+                                  pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*/?$
                                   type: string
                                 pathPrefix:
                                   description: For an HTTP authorizer, a prefix such as
@@ -952,7 +1381,7 @@ data:
                                     description: Host, sealane-client-id, and framing
                                       and connection headers cannot be listed.
                                     maxLength: 256
-                                    pattern: ^[A-Za-z0-9._-]+$
+                                    pattern: ^([A-Za-z0-9._-]+|\*)$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: Host, sealane-client-id, and framing and
@@ -970,12 +1399,13 @@ data:
                                   description: The headers that are copied from the authorizer's
                                     response to a request that it allows. If the client
                                     sends these headers itself, its values are always
-                                    removed.
+                                    removed. For GRPC, * lets the authorizer replace any
+                                    other header.
                                   items:
                                     description: Host, sealane-client-id, and framing
                                       and connection headers cannot be listed.
                                     maxLength: 256
-                                    pattern: ^[A-Za-z0-9._-]+$
+                                    pattern: ^([A-Za-z0-9._-]+|\*)$
                                     type: string
                                     x-kubernetes-validations:
                                     - message: Host, sealane-client-id, and framing and
@@ -992,6 +1422,7 @@ data:
                                 service:
                                   description: The name of the Service or ServiceImport.
                                   maxLength: 63
+                                  nullable: true
                                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                   type: string
                                 timeout:
@@ -1006,7 +1437,6 @@ data:
                                     rule: duration(self) > duration('0s') && duration(self)
                                       <= duration('10s')
                               required:
-                              - service
                               - port
                               - protocol
                               type: object
@@ -1014,13 +1444,18 @@ data:
                               x-kubernetes-validations:
                               - message: has an unknown field, or a field without a value;
                                   its fields are service, namespace, kind, port, protocol,
-                                  timeout, pathPrefix, requestHeaders, responseHeaders
+                                  timeout, pathPrefix, requestHeaders, responseHeaders,
+                                  path, admitStatuses, clientHeaders
                                 rule: 'size(dyn(self)) == (has(self.service) ? 1 : 0)
                                   + (has(self.__namespace__) ? 1 : 0) + (has(self.kind)
                                   ? 1 : 0) + (has(self.port) ? 1 : 0) + (has(self.protocol)
                                   ? 1 : 0) + (has(self.timeout) ? 1 : 0) + (has(self.pathPrefix)
                                   ? 1 : 0) + (has(self.requestHeaders) ? 1 : 0) + (has(self.responseHeaders)
-                                  ? 1 : 0)'
+                                  ? 1 : 0) + (has(self.path) ? 1 : 0) + (has(self.admitStatuses)
+                                  ? 1 : 0) + (has(self.clientHeaders) ? 1 : 0)'
+                              - message: needs either service, or the kind Pod
+                                rule: has(self.service) != (has(self.kind) && self.kind
+                                  == 'Pod')
                               - message: pathPrefix is only for the protocol HTTP
                                 rule: '!has(self.pathPrefix) || self.protocol == ''HTTP'''
                             clusters:
@@ -1030,6 +1465,56 @@ data:
                                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                                 type: string
                               maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            headers:
+                              description: Conditions on request headers, which must all
+                                hold. In a value, * matches any characters.
+                              items:
+                                properties:
+                                  name:
+                                    description: The header's name.
+                                    maxLength: 256
+                                    pattern: ^[A-Za-z0-9._-]+$
+                                    type: string
+                                  notValues:
+                                    description: The header must be absent, or have none
+                                      of these values.
+                                    items:
+                                      maxLength: 512
+                                      minLength: 1
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                  values:
+                                    description: The header must have one of these values.
+                                    items:
+                                      maxLength: 512
+                                      minLength: 1
+                                      type: string
+                                    maxItems: 64
+                                    minItems: 1
+                                    nullable: true
+                                    type: array
+                                    x-kubernetes-list-type: atomic
+                                required:
+                                - name
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                                x-kubernetes-validations:
+                                - message: has an unknown field, or a field without a
+                                    value; its fields are name, values, notValues
+                                  rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) +
+                                    (has(self.values) ? 1 : 0) + (has(self.notValues)
+                                    ? 1 : 0)'
+                                - message: needs values or notValues
+                                  rule: has(self.values) || has(self.notValues)
+                              maxItems: 16
                               minItems: 1
                               nullable: true
                               type: array
@@ -1081,12 +1566,14 @@ data:
                               type: array
                               x-kubernetes-list-type: atomic
                             paths:
-                              description: 'The request''s path: exact, or a prefix such
-                                as /public/*. For gRPC, /package.Service/Method or /package.Service/*.'
+                              description: 'The request''s path: exact, a prefix such
+                                as /public/* or /admin*, a suffix such as *.js, or a template
+                                in which {*} is one segment and {**} several. For gRPC,
+                                /package.Service/Method or /package.Service/*.'
                               items:
                                 maxLength: 1024
                                 minLength: 1
-                                pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                pattern: ^(\*(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*)?(/(\.*([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])(([A-Za-z0-9_~!$&'()+,=:@-]|[^\x00-\x7f]|%[89A-Fa-f][0-9A-Fa-f])|\.)*|\{\*\*?\}))*(/|/\.*\*|\*)?$
                                 type: string
                               maxItems: 64
                               minItems: 1
@@ -1107,11 +1594,21 @@ data:
                               type: array
                               x-kubernetes-list-type: atomic
                             token:
-                              description: The JSON Web Token (JWT) that a request needs
-                                as its bearer token. The token rules of one policy may
-                                use at most 16 different sources of signing keys.
+                              description: The JSON Web Token (JWT) that a request needs.
+                                The token rules of one policy may use at most 16 different
+                                sources of signing keys.
                               nullable: true
                               properties:
+                                allowPlaintextJwks:
+                                  description: Whether jwksUri may be the http URL of
+                                    a Service of this cluster.
+                                  nullable: true
+                                  type: boolean
+                                anyAudience:
+                                  description: Whether the claim aud is not checked. Then
+                                    require another claim, such as client_id.
+                                  nullable: true
+                                  type: boolean
                                 audiences:
                                   description: The accepted values of the claim aud, each
                                     up to 512 bytes.
@@ -1121,6 +1618,7 @@ data:
                                     type: string
                                   maxItems: 64
                                   minItems: 1
+                                  nullable: true
                                   type: array
                                   x-kubernetes-list-type: atomic
                                 caBundle:
@@ -1131,6 +1629,18 @@ data:
                                   nullable: true
                                   pattern: '-----END CERTIFICATE-----\s*$'
                                   type: string
+                                claimHeaders:
+                                  additionalProperties:
+                                    maxLength: 512
+                                    minLength: 1
+                                    type: string
+                                  description: The request headers that get the value
+                                    of a claim, as header and claim. A client cannot set
+                                    them.
+                                  maxProperties: 16
+                                  minProperties: 1
+                                  nullable: true
+                                  type: object
                                 claims:
                                   additionalProperties:
                                     items:
@@ -1153,6 +1663,66 @@ data:
                                   x-kubernetes-validations:
                                   - message: a claim has no value
                                     rule: self.all(name, dyn(self[name]) != null)
+                                clusterKeys:
+                                  description: Whether the keys are those of this cluster's
+                                    API server, which signs ServiceAccount tokens.
+                                  nullable: true
+                                  type: boolean
+                                from:
+                                  description: Where a request has its token. The default
+                                    is the bearer token of the header Authorization.
+                                  items:
+                                    properties:
+                                      cookie:
+                                        description: The name of a cookie.
+                                        maxLength: 512
+                                        minLength: 1
+                                        nullable: true
+                                        type: string
+                                      header:
+                                        description: The name of a header.
+                                        maxLength: 256
+                                        nullable: true
+                                        pattern: ^[A-Za-z0-9._-]+$
+                                        type: string
+                                      prefix:
+                                        description: The text before the token in the
+                                          header. For Authorization, the default is Bearer
+                                          and a space.
+                                        maxLength: 512
+                                        minLength: 1
+                                        nullable: true
+                                        type: string
+                                      queryParameter:
+                                        description: The name of a query parameter.
+                                        maxLength: 512
+                                        minLength: 1
+                                        nullable: true
+                                        type: string
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                    x-kubernetes-validations:
+                                    - message: has an unknown field, or a field without
+                                        a value; its fields are header, prefix, cookie,
+                                        queryParameter
+                                      rule: 'size(dyn(self)) == (has(self.header) ? 1
+                                        : 0) + (has(self.prefix) ? 1 : 0) + (has(self.cookie)
+                                        ? 1 : 0) + (has(self.queryParameter) ? 1 : 0)'
+                                    - message: must have exactly one of header, cookie
+                                        and queryParameter; only a header has a prefix
+                                      rule: 'has(self.header) ? !has(self.cookie) && !has(self.queryParameter)
+                                        : size(dyn(self)) == 1 && !has(self.prefix)'
+                                  maxItems: 16
+                                  minItems: 1
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-list-type: atomic
+                                fromAuthorizer:
+                                  description: Whether the token may be in a header that
+                                    the request's authorizer sets. The authorizer is then
+                                    asked first.
+                                  nullable: true
+                                  type: boolean
                                 issuer:
                                   description: The exact value of the claim iss, up to
                                     2048 bytes. If neither jwksUri nor jwks is set, it
@@ -1172,42 +1742,68 @@ data:
                                     instead of discovery. Up to 2048 bytes.
                                   maxLength: 2048
                                   nullable: true
-                                  pattern: ^https://[^\s/?#@]+([/?][^\s#]*)?$
+                                  pattern: ^https?://[^\s/?#@]+([/?][^\s#]*)?$
+                                  type: string
+                                optional:
+                                  description: Whether a request without a token passes
+                                    too. One with an invalid token does not.
+                                  nullable: true
+                                  type: boolean
+                                payloadHeader:
+                                  description: The request header that gets the token's
+                                    payload in base64url. A client cannot set it.
+                                  maxLength: 256
+                                  nullable: true
+                                  pattern: ^[A-Za-z0-9._-]+$
                                   type: string
                               required:
                               - issuer
-                              - audiences
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               x-kubernetes-validations:
                               - message: has an unknown field, or a field without a value;
                                   its fields are issuer, audiences, claims, jwksUri, jwks,
-                                  caBundle
+                                  caBundle, anyAudience, optional, from, fromAuthorizer,
+                                  claimHeaders, payloadHeader, clusterKeys, allowPlaintextJwks
                                 rule: 'size(dyn(self)) == (has(self.issuer) ? 1 : 0) +
                                   (has(self.audiences) ? 1 : 0) + (has(self.claims) ?
                                   1 : 0) + (has(self.jwksUri) ? 1 : 0) + (has(self.jwks)
-                                  ? 1 : 0) + (has(self.caBundle) ? 1 : 0)'
+                                  ? 1 : 0) + (has(self.caBundle) ? 1 : 0) + (has(self.anyAudience)
+                                  ? 1 : 0) + (has(self.optional) ? 1 : 0) + (has(self.from)
+                                  ? 1 : 0) + (has(self.fromAuthorizer) ? 1 : 0) + (has(self.claimHeaders)
+                                  ? 1 : 0) + (has(self.payloadHeader) ? 1 : 0) + (has(self.clusterKeys)
+                                  ? 1 : 0) + (has(self.allowPlaintextJwks) ? 1 : 0)'
+                              - message: needs either audiences or anyAudience
+                                rule: has(self.audiences) != (has(self.anyAudience) &&
+                                  self.anyAudience)
+                              - message: jwksUri must be an https URL, unless allowPlaintextJwks
+                                  is set
+                                rule: '!has(self.jwksUri) || self.jwksUri.startsWith(''https://'')
+                                  || has(self.allowPlaintextJwks) && self.allowPlaintextJwks'
                               - message: jwks needs no server; remove it, or jwksUri and
                                   caBundle
                                 rule: '!has(self.jwks) || !(has(self.jwksUri) || has(self.caBundle))'
                               - message: issuer must be an https URL for OIDC discovery;
                                   for another issuer, set jwksUri or jwks
-                                rule: has(self.jwks) || has(self.jwksUri) || self.issuer.startsWith('https://')
+                                rule: has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys)
+                                  || self.issuer.startsWith('https://')
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           x-kubernetes-validations:
                           - message: has an unknown field, or a field without a value;
                               its fields are identities, clusters, namespaces, ports,
-                              hosts, addresses, methods, paths, token, authorizer
+                              hosts, addresses, methods, paths, headers, token, authorizer
                             rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) +
                               (has(self.clusters) ? 1 : 0) + (has(self.namespaces) ? 1
                               : 0) + (has(self.ports) ? 1 : 0) + (has(self.hosts) ? 1
                               : 0) + (has(self.addresses) ? 1 : 0) + (has(self.methods)
-                              ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.token)
-                              ? 1 : 0) + (has(self.authorizer) ? 1 : 0)'
-                          - message: needs methods or paths, or a token or an authorizer
-                            rule: has(self.methods) || has(self.paths) || has(self.token)
-                              || has(self.authorizer)
+                              ? 1 : 0) + (has(self.paths) ? 1 : 0) + (has(self.headers)
+                              ? 1 : 0) + (has(self.token) ? 1 : 0) + (has(self.authorizer)
+                              ? 1 : 0)'
+                          - message: needs methods or paths, or headers, a token or an
+                              authorizer
+                            rule: has(self.methods) || has(self.paths) || has(self.headers)
+                              || has(self.token) || has(self.authorizer)
                         identities:
                           description: The callers' SPIFFE IDs. The wildcard * matches
                             any characters.
@@ -1278,9 +1874,9 @@ data:
                         the deny, delete the policy
                       rule: size(self) > 0 || !oldSelf.exists(rule, has(rule.deny))
                   targetRef:
-                    description: A Gateway or a ForeignService of the type External in
-                      the policy's namespace. The policy then applies to this target instead
-                      of pods.
+                    description: A Gateway, an HTTPRoute, a GRPCRoute or a ForeignService
+                      of the type External in the policy's namespace. The policy then
+                      applies to this target instead of pods.
                     nullable: true
                     properties:
                       group:
@@ -1293,12 +1889,20 @@ data:
                         description: The kind of the target.
                         enum:
                         - Gateway
+                        - HTTPRoute
+                        - GRPCRoute
                         - ForeignService
                         type: string
                       name:
                         description: The target's name.
                         maxLength: 253
                         pattern: ^[a-z0-9.-]+$
+                        type: string
+                      sectionName:
+                        description: The name of one rule of the route.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
                         type: string
                     required:
                     - kind
@@ -1307,9 +1911,13 @@ data:
                     x-kubernetes-preserve-unknown-fields: true
                     x-kubernetes-validations:
                     - message: has an unknown field, or a field without a value; its fields
-                        are group, kind, name
+                        are group, kind, name, sectionName
                       rule: 'size(dyn(self)) == (has(self.group) ? 1 : 0) + (has(self.kind)
-                        ? 1 : 0) + (has(self.name) ? 1 : 0)'
+                        ? 1 : 0) + (has(self.name) ? 1 : 0) + (has(self.sectionName) ?
+                        1 : 0)'
+                    - message: only a route has a sectionName; name hosts or ports in
+                        the rules
+                      rule: '!has(self.sectionName) || self.kind.endsWith(''Route'')'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
@@ -1330,20 +1938,20 @@ data:
                     has(r.http) && !has(r.http.ports) || has(r.deny) && has(r.deny.http)
                     && !has(r.deny.http.ports))
                 - message: hosts and addresses need spec.targetRef with a Gateway
-                  rule: has(self.targetRef) && self.targetRef.kind == 'Gateway' || !has(self.rules)
-                    || !self.rules.exists(r, has(r.hosts) || has(r.addresses) || has(r.http)
-                    && (has(r.http.hosts) || has(r.http.addresses)) || has(r.deny) &&
-                    (has(r.deny.hosts) || has(r.deny.addresses) || has(r.deny.http) &&
-                    (has(r.deny.http.hosts) || has(r.deny.http.addresses)) || has(r.deny.except)
+                  rule: has(self.targetRef) && self.targetRef.kind != 'ForeignService'
+                    || !has(self.rules) || !self.rules.exists(r, has(r.hosts) || has(r.addresses)
+                    || has(r.http) && (has(r.http.hosts) || has(r.http.addresses)) ||
+                    has(r.deny) && (has(r.deny.hosts) || has(r.deny.addresses) || has(r.deny.http)
+                    && (has(r.deny.http.hosts) || has(r.deny.http.addresses)) || has(r.deny.except)
                     && (has(r.deny.except.hosts) || has(r.deny.except.addresses)) || has(r.deny.exceptAny)
                     && r.deny.exceptAny.exists(e, has(e.hosts) || has(e.addresses))))
                 - message: a Gateway's client has no identity, cluster or namespace; use
                     addresses or a token
-                  rule: '!has(self.targetRef) || self.targetRef.kind != ''Gateway'' ||
-                    !has(self.rules) || !self.rules.exists(r, has(r.identities) || has(r.clusters)
-                    || has(r.namespaces) || has(r.http) && (has(r.http.identities) ||
-                    has(r.http.clusters) || has(r.http.namespaces)) || has(r.deny) &&
-                    (has(r.deny.identities) || has(r.deny.clusters) || has(r.deny.namespaces)
+                  rule: '!has(self.targetRef) || self.targetRef.kind == ''ForeignService''
+                    || !has(self.rules) || !self.rules.exists(r, has(r.identities) ||
+                    has(r.clusters) || has(r.namespaces) || has(r.http) && (has(r.http.identities)
+                    || has(r.http.clusters) || has(r.http.namespaces)) || has(r.deny)
+                    && (has(r.deny.identities) || has(r.deny.clusters) || has(r.deny.namespaces)
                     || has(r.deny.http) && (has(r.deny.http.identities) || has(r.deny.http.clusters)
                     || has(r.deny.http.namespaces)) || has(r.deny.except) && (has(r.deny.except.identities)
                     || has(r.deny.except.clusters) || has(r.deny.except.namespaces)) ||
@@ -3200,6 +3808,11 @@ data:
                         description: A cookie that the proxy sets. It identifies the pod
                           that answered, and reveals no address.
                         properties:
+                          domain:
+                            description: The attribute Domain.
+                            maxLength: 253
+                            pattern: ^[-A-Za-z0-9.]+$
+                            type: string
                           maxAgeSeconds:
                             description: The attribute Max-Age. Without it, the cookie
                               ends with the browser's session.
@@ -3209,6 +3822,18 @@ data:
                           name:
                             description: The name of the cookie.
                             pattern: ^[-A-Za-z0-9!#$%&'*+.^_`|~]+$
+                            type: string
+                          path:
+                            description: The attribute Path. The default is /.
+                            maxLength: 1024
+                            pattern: ^/[!-:<-~]*$
+                            type: string
+                          sameSite:
+                            description: The attribute SameSite. None needs secure.
+                            enum:
+                            - Strict
+                            - Lax
+                            - None
                             type: string
                           secure:
                             description: Whether the cookie has the attribute Secure.
@@ -3220,9 +3845,11 @@ data:
                         x-kubernetes-preserve-unknown-fields: true
                         x-kubernetes-validations:
                         - message: has an unknown field; its fields are name, maxAgeSeconds,
-                            secure
+                            secure, path, domain, sameSite
                           rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) + (has(self.maxAgeSeconds)
-                            ? 1 : 0) + (has(self.secure) ? 1 : 0)'
+                            ? 1 : 0) + (has(self.secure) ? 1 : 0) + (has(self.path) ?
+                            1 : 0) + (has(self.domain) ? 1 : 0) + (has(self.sameSite)
+                            ? 1 : 0)'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     x-kubernetes-validations:
@@ -3236,6 +3863,12 @@ data:
                       rule: '(has(self.cookie) ? 1 : 0) + (has(self.sessionCookie) ? 1
                         : 0) + (has(self.header) ? 1 : 0) + (has(self.clientAddress) &&
                         self.clientAddress ? 1 : 0) == 1'
+                  bufferBodyBytes:
+                    description: For a route, the size up to which a body without a declared
+                      length is buffered and gets one. A larger one is refused.
+                    maximum: 8388608
+                    minimum: 1
+                    type: integer
                   circuitBreaker:
                     description: The limits of each calling proxy.
                     properties:
@@ -3304,6 +3937,41 @@ data:
                     maxItems: 32
                     type: array
                     x-kubernetes-list-type: atomic
+                  compression:
+                    description: For a route, the compression of responses.
+                    properties:
+                      algorithms:
+                        description: The codings, the preferred one first. The default
+                          is zstd and gzip. An empty list turns compression off.
+                        items:
+                          enum:
+                          - zstd
+                          - gzip
+                          type: string
+                        maxItems: 2
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      contentTypes:
+                        description: The media types. The default is the usual text formats.
+                        items:
+                          maxLength: 255
+                          type: string
+                        maxItems: 64
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      minBytes:
+                        description: A response that declares a smaller length is not
+                          compressed. The default is 1024.
+                        maximum: 4294967295
+                        minimum: 0
+                        type: integer
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are algorithms, minBytes,
+                        contentTypes
+                      rule: 'size(dyn(self)) == (has(self.algorithms) ? 1 : 0) + (has(self.minBytes)
+                        ? 1 : 0) + (has(self.contentTypes) ? 1 : 0)'
                   failoverOnErrors:
                     description: Whether failed requests may move traffic and retries
                       to a cluster of a lower priority. The default is true.
@@ -3390,6 +4058,11 @@ data:
                     - message: has an unknown field; its fields are delay, abort, rules
                       rule: 'size(dyn(self)) == (has(self.delay) ? 1 : 0) + (has(self.abort)
                         ? 1 : 0) + (has(self.rules) ? 1 : 0)'
+                  maxBodyBytes:
+                    description: For a route, the size limit of a request's body.
+                    format: int64
+                    minimum: 0
+                    type: integer
                   rateLimit:
                     description: The limits of each called pod, in requests a second.
                     properties:
@@ -3473,12 +4146,13 @@ data:
                     minimum: 0
                     type: integer
                   targetRef:
-                    description: The called Service, ServiceImport or Gateway, in the
-                      policy's namespace.
+                    description: The called Service, ServiceImport or Gateway, or a route
+                      of a Gateway, in the policy's namespace.
                     properties:
                       group:
                         description: The API group. It is empty for a Service, multicluster.x-k8s.io
-                          for a ServiceImport, and gateway.networking.k8s.io for a Gateway.
+                          for a ServiceImport, and gateway.networking.k8s.io for a Gateway
+                          or a route.
                         maxLength: 32
                         pattern: ^(core|multicluster\.x-k8s\.io|gateway\.networking\.k8s\.io)?$
                         type: string
@@ -3488,10 +4162,12 @@ data:
                         - Service
                         - ServiceImport
                         - Gateway
+                        - HTTPRoute
+                        - GRPCRoute
                         type: string
                       name:
                         description: The name of the target.
-                        maxLength: 63
+                        maxLength: 253
                         minLength: 1
                         type: string
                       namespace:
@@ -3506,8 +4182,9 @@ data:
                         minimum: 1
                         type: integer
                       sectionName:
-                        description: The name of one port of the target.
-                        maxLength: 63
+                        description: The name of one port of the target, or of one rule
+                          of a route.
+                        maxLength: 253
                         minLength: 1
                         type: string
                     required:
@@ -3526,21 +4203,24 @@ data:
                         and a Service an empty group
                       rule: (self.kind == 'ServiceImport') == (has(self.group) && self.group
                         == 'multicluster.x-k8s.io')
-                    - message: a Gateway, and only a Gateway, has the group gateway.networking.k8s.io
-                      rule: '!has(self.group) || (self.kind == ''Gateway'') == (self.group
-                        == ''gateway.networking.k8s.io'')'
+                    - message: a Gateway or a route, and only these, has the group gateway.networking.k8s.io
+                      rule: '!has(self.group) || (self.kind in [''Gateway'', ''HTTPRoute'',
+                        ''GRPCRoute'']) == (self.group == ''gateway.networking.k8s.io'')'
                 required:
                 - targetRef
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
                 - message: has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent,
-                    failoverOnErrors, affinity, retries, circuitBreaker, rateLimit, faults
+                    failoverOnErrors, affinity, retries, circuitBreaker, rateLimit, faults,
+                    maxBodyBytes, bufferBodyBytes, compression
                   rule: 'size(dyn(self)) == (has(self.targetRef) ? 1 : 0) + (has(self.clusters)
                     ? 1 : 0) + (has(self.spillBelowHealthyPercent) ? 1 : 0) + (has(self.affinity)
                     ? 1 : 0) + (has(self.retries) ? 1 : 0) + (has(self.circuitBreaker)
                     ? 1 : 0) + (has(self.rateLimit) ? 1 : 0) + (has(self.faults) ? 1 :
-                    0) + (has(self.failoverOnErrors) ? 1 : 0)'
+                    0) + (has(self.failoverOnErrors) ? 1 : 0) + (has(self.maxBodyBytes)
+                    ? 1 : 0) + (has(self.bufferBodyBytes) ? 1 : 0) + (has(self.compression)
+                    ? 1 : 0)'
                 - message: clusters and spillBelowHealthyPercent need a ServiceImport
                   rule: self.targetRef.kind == 'ServiceImport' || !(has(self.spillBelowHealthyPercent)
                     || has(self.clusters) && size(self.clusters) > 0)
@@ -3553,6 +4233,15 @@ data:
                     all its listeners
                   rule: self.targetRef.kind != 'Gateway' || has(self.rateLimit) && size(dyn(self))
                     == 2 && !has(self.targetRef.port) && !has(self.targetRef.sectionName)
+                - message: maxBodyBytes, bufferBodyBytes and compression need a route
+                    of a Gateway as the target
+                  rule: self.targetRef.kind.endsWith('Route') || !(has(self.maxBodyBytes)
+                    || has(self.bufferBodyBytes) || has(self.compression))
+                - message: a policy for a route takes rateLimit, maxBodyBytes, bufferBodyBytes
+                    and compression, and no port
+                  rule: '!self.targetRef.kind.endsWith(''Route'') || !(has(self.targetRef.port)
+                    || has(self.affinity) || has(self.retries) || has(self.circuitBreaker)
+                    || has(self.faults) || has(self.failoverOnErrors))'
               status:
                 description: The policy's status. The agent writes it.
                 properties:
@@ -3671,7 +4360,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-c6e4991f3e
+  name: sealane-crds-6610bc0781
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
@@ -3737,3 +4426,5 @@ spec:
       volumes:
         - name: crds
           configMap: {name: sealane-crds}
+      nodeSelector:
+        kubernetes.io/os: linux

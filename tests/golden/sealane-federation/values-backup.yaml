@@ -15,7 +15,6 @@ metadata:
 description: The servers of a Sealane federation; without a majority of them clusters learn nothing new of each other.
 value: 100000000
 globalDefault: false
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 # Restricts ports, not sources: agents of other clusters connect from any address, and certificates authenticate them.
@@ -86,7 +85,6 @@ metadata:
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/sealane-backup
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: v1
@@ -105,7 +103,6 @@ metadata:
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/sealane-backup
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-federation/templates/backup.yaml
 # The read-only credentials for backups. The leader's pod writes them, and renews them before they expire.
@@ -123,7 +120,6 @@ metadata:
     app.kubernetes.io/version: 0.5.0
     helm.sh/chart: sealane-federation-0.5.0
 type: Opaque
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 # The federation's identity and root key. The founding server writes this Secret once; a server that finds it filled only
@@ -150,7 +146,6 @@ metadata:
     kustomize.toolkit.fluxcd.io/prune: disabled
     sealane.dev/unused: "true"
 type: Opaque
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -184,7 +179,6 @@ rules:
     resources: [secrets]
     resourceNames: [sealane-backup]
     verbs: [get, update]
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -203,7 +197,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-federation}
 subjects:
   - {kind: ServiceAccount, name: sealane-federation, namespace: sealane-system}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: v1
@@ -231,7 +224,6 @@ spec:
   ports:
     - {name: grpc, port: 7443, targetPort: grpc, protocol: TCP}
     - {name: status, port: 7444, targetPort: status, protocol: TCP}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: v1
@@ -257,7 +249,6 @@ spec:
     app.kubernetes.io/component: federation
   ports:
     - {name: status, port: 7444, targetPort: status, protocol: TCP}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: apps/v1
@@ -443,6 +434,8 @@ spec:
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
+      nodeSelector:
+        kubernetes.io/os: linux
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -474,7 +467,6 @@ spec:
         resources: {requests: {storage: 8Gi}}
   # The raft log and the Secret outlive the release: together they hold the federation's state.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
-
 ---
 # Source: sealane-federation/templates/backup.yaml
 apiVersion: batch/v1
@@ -532,6 +524,7 @@ spec:
             # Files on a volume stay their owner's alone: Sealane refuses keys that a group may read.
             fsGroupChangePolicy: OnRootMismatch
             seccompProfile: {type: RuntimeDefault}
+          nodeSelector: {kubernetes.io/os: linux}
           containers:
             - name: backup
               image: sealane:0.5.0

@@ -15,7 +15,6 @@ metadata:
 description: The servers of a Sealane federation; without a majority of them clusters learn nothing new of each other.
 value: 100000000
 globalDefault: false
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 # Restricts ports, not sources: agents of other clusters connect from any address, and certificates authenticate them.
@@ -86,7 +85,6 @@ metadata:
     app.kubernetes.io/version: 0.5.0
     helm.sh/chart: sealane-federation-0.5.0
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 # The federation's identity and root key. The founding server writes this Secret once; a server that finds it filled only
@@ -113,7 +111,6 @@ metadata:
     kustomize.toolkit.fluxcd.io/prune: disabled
     sealane.dev/unused: "true"
 type: Opaque
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -142,7 +139,6 @@ rules:
   - apiGroups: [sealane.dev]
     resources: [admissions/status]
     verbs: [patch]
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -161,7 +157,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-federation}
 subjects:
   - {kind: ServiceAccount, name: sealane-federation, namespace: sealane-system}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: v1
@@ -189,7 +184,6 @@ spec:
   ports:
     - {name: grpc, port: 7443, targetPort: grpc, protocol: TCP}
     - {name: status, port: 7444, targetPort: status, protocol: TCP}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: v1
@@ -215,7 +209,6 @@ spec:
     app.kubernetes.io/component: federation
   ports:
     - {name: status, port: 7444, targetPort: status, protocol: TCP}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: apps/v1
@@ -405,6 +398,8 @@ spec:
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
+      nodeSelector:
+        kubernetes.io/os: linux
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -15,7 +15,6 @@ metadata:
 description: The servers of a Sealane federation; without a majority of them clusters learn nothing new of each other.
 value: 100000000
 globalDefault: false
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 # Restricts ports, not sources: agents of other clusters connect from any address, and certificates authenticate them.
@@ -84,7 +83,6 @@ metadata:
     app.kubernetes.io/version: 0.5.0
     helm.sh/chart: sealane-federation-0.5.0
 automountServiceAccountToken: false
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 # The federation's identity and root key. The founding server writes this Secret once; a server that finds it filled only
@@ -111,7 +109,6 @@ metadata:
     kustomize.toolkit.fluxcd.io/prune: disabled
     sealane.dev/unused: "true"
 type: Opaque
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -140,7 +137,6 @@ rules:
   - apiGroups: [sealane.dev]
     resources: [admissions/status]
     verbs: [patch]
-
 ---
 # Source: sealane-federation/templates/founding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -159,7 +155,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: sealane-federation}
 subjects:
   - {kind: ServiceAccount, name: sealane-federation, namespace: sealane-system}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: v1
@@ -187,7 +182,6 @@ spec:
   ports:
     - {name: grpc, port: 7443, targetPort: grpc, protocol: TCP}
     - {name: status, port: 7444, targetPort: status, protocol: TCP}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: v1
@@ -213,7 +207,6 @@ spec:
     app.kubernetes.io/component: federation
   ports:
     - {name: status, port: 7444, targetPort: status, protocol: TCP}
-
 ---
 # Source: sealane-federation/templates/servers.yaml
 apiVersion: apps/v1
@@ -398,6 +391,8 @@ spec:
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
+      nodeSelector:
+        kubernetes.io/os: linux
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

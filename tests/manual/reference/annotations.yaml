@@ -234,6 +234,11 @@ sections:
         objects: a Gateway's Pod, Deployment, Service and ServiceAccount
         values: the Deployment's name
         description: Selects the pods of one Gateway.
+      - name: load-balancer-defaults
+        kind: annotation
+        objects: a Gateway's Service
+        values: JSON
+        description: The cluster's defaults that the load balancer was created with, and keeps.
       - name: drain-seconds
         kind: label
         objects: gateway Pod

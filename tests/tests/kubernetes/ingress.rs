@@ -199,7 +199,7 @@ async fn drift_is_repaired_and_listeners_restart_no_pod(plane: &ControlPlane) ->
     expect(plane, SERVICE, "{.spec.ports[*].port}", "15021 8080").await?;
     expect(plane, DEPLOYMENT, "{.metadata.generation}", "1").await?;
     patch(plane, DEPLOYMENT, json!({"spec": {"replicas": 7, "minReadySeconds": 1}})).await?;
-    expect(plane, DEPLOYMENT, "{.spec.replicas} {.spec.minReadySeconds}", "7 5").await?;
+    expect(plane, DEPLOYMENT, "{.spec.replicas} {.spec.minReadySeconds}", "7 30").await?;
     plane.kubectl(&["delete", DEPLOYMENT, "--namespace=shop"]).await?;
     expect(plane, DEPLOYMENT, "{.spec.replicas}", "2").await
 }

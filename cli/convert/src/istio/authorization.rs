@@ -136,38 +136,40 @@ pub(super) fn convert(output: &mut Output<'_>, providers: &ExtensionProviders, g
     let authentications = inventory.all(SECURITY, "RequestAuthentication");
     let read_one = |object| RequestAuthentication::read(inventory, gateways, object);
     let authentications = Vec::from_iter(authentications.into_iter().flat_map(read_one));
-    let mut of_headers =
-        Vec::from_iter(authentications.iter().filter_map(|(scope, it)| header_policy(inventory, scope, it)));
-    let (authentications, ambient) = (authentications.into_iter().collect(), AmbientPods::read(inventory));
+    let index: ScopeIndex<_> = authentications.iter().cloned().collect();
+    let mut of_tokens = Vec::from_iter(
+        authentications.iter().filter_map(|(scope, it)| token_policy(inventory, scope, it, &index)),
+    );
+    let ambient = AmbientPods::read(inventory);
     let objects = inventory.all(SECURITY, "AuthorizationPolicy").into_iter();
-    let policies =
-        objects.flat_map(|object| read(inventory, object, &authentications, providers, &ambient, gateways));
+    let policies = objects.flat_map(|object| read(inventory, object, &index, providers, &ambient, gateways));
     let (customs, mut others): (Vec<_>, Vec<_>) =
         policies.partition(|policy| policy.action == Action::Custom);
     let authorizers =
         customs.iter().filter_map(|it| Some((it.scope.clone(), it.authorizer.clone()?))).collect();
-    others.iter_mut().chain(&mut of_headers).for_each(|policy| policy.read_tokens_from(&authorizers));
-    let tokens = of_headers.iter_mut().flat_map(|policy| &mut policy.calls).flat_map(CallSet::tokens_mut);
+    others.iter_mut().chain(&mut of_tokens).for_each(|policy| policy.read_tokens_from(&authorizers));
+    let tokens = of_tokens.iter_mut().flat_map(|policy| &mut policy.calls).flat_map(CallSet::tokens_mut);
     let of_claims = Vec::from_iter(tokens.flat_map(|token| Vec::from_iter(token.header_names().cloned())));
     others.iter().for_each(|policy| policy.check_header_conditions(&authorizers, &of_claims));
     let (allows, denies): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|policy| policy.action == Action::Allow);
     denies.iter().for_each(|policy| add_deny(output, policy, deny_policy_rules(policy)));
-    of_headers.iter().for_each(|policy| add_deny(output, policy, request_deny_rules(policy)));
+    of_tokens.iter().for_each(|policy| add_deny(output, policy, request_deny_rules(policy)));
     let [allows, customs]: [ScopeIndex<_>; 2] =
         [allows, customs].map(|all| all.into_iter().map(|it| (it.scope.clone(), it)).collect());
     customs.iter().for_each(|policy| add_custom(output, policy, &allows, &customs));
     allows.iter().for_each(|policy| add_allow(output, policy, &allows, &customs));
 }
 
-/// The policy that verifies every token of a RequestAuthentication, if that sets headers.
-fn header_policy<'a>(
+/// The policy that verifies every token of a RequestAuthentication.
+fn token_policy<'a>(
     inventory: &Inventory<'_>,
     scope: &PodScope,
     source: &RequestAuthentication<'a>,
+    all: &ScopeIndex<RequestAuthentication<'a>>,
 ) -> Option<AuthorizationPolicy<'a>> {
     Some(AuthorizationPolicy {
-        calls: source.invalid_token_calls()?,
+        calls: source.invalid_token_calls(scope, all.overlapping(scope))?,
         spec: source.object.access_spec(),
         action: Action::Deny,
         is_dry_run: false,

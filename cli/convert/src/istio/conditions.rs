@@ -197,7 +197,17 @@ impl RuleReader<'_> {
             let is_listener =
                 |port: &u16| gateway.http_ports.contains(port) || gateway.tcp_ports.contains(port);
             let listener = [Some(port), port.checked_sub(8000)].into_iter().flatten().find(is_listener);
-            return listener.or(Some(port));
+            match listener {
+                Some(listener) if listener != port => {
+                    field.warn(format!("is taken for the listener on port {listener}"))
+                }
+                Some(_) => {}
+                None => field.fail(format!(
+                    "is no port of the Gateway {}: write the port of its server",
+                    gateway.name
+                )),
+            }
+            return listener;
         }
         self.service.map_or(Some(port), |service| service.target_port(field, port))
     }
@@ -302,6 +312,12 @@ fn methods(list: &Field<'_>) -> AccessRule {
 
 fn path(field: &Field<'_>) -> Option<PathPattern> {
     let text = field.required_text()?;
+    if let Some(start) = text.strip_suffix("/**") {
+        field.widens("is read as ending in /*, although Istio takes its first * literally");
+        return PathPattern::parse(&format!("{start}/*"))
+            .inspect_err(|error| field.fail(format!("a path {error}")))
+            .ok();
+    }
     let prefix =
         text.strip_suffix("{**}").filter(|prefix| !prefix.contains('*')).map(|prefix| format!("{prefix}*"));
     let parsed = PathPattern::parse(prefix.as_deref().unwrap_or(text));

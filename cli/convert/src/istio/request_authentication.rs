@@ -8,6 +8,7 @@ use crate::rule_spec::CLUSTER_KEYS;
 use crate::scope::PodScope;
 use crate::scope_index::ScopeIndex;
 use sealane_route::access::{AccessRule, TokenLocation, TokenRule, TokenSource};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -31,32 +32,43 @@ impl<'a> RequestAuthentication<'a> {
         let issuers: Vec<_> = spec.get("jwtRules").items().iter().map(jwt_rule).collect();
         let splits_scp = list(spec.get("jwtRules").peek())
             .all(|rule| list(&rule["spaceDelimitedClaims"]).any(|name| name == "scp"));
-        let scopes = scopes(inventory, gateways, &spec).into_iter().map(|(scope, _)| scope).collect();
+        let scopes: Vec<_> = scopes(inventory, gateways, &spec).into_iter().map(|(scope, _)| scope).collect();
         object.report_unread();
         if issuers.is_empty() {
             spec.warn("is not converted: it names no issuer");
+        } else if scopes.iter().all(|scope| scope.gateway.is_some()) {
+            spec.warn("a token needs exp here, but no sub");
         } else {
             spec.widens(
                 "admits more than in Istio: a token is verified only if a rule requires one, so other requests reach the application \
-                 even with an invalid token. A required token needs exp, but no sub",
+                 even with an invalid token. A required token needs exp, but no sub, and ?access_token= counts only if fromParams lists it",
             );
         }
         let read = RequestAuthentication { object, scopes, issuers, splits_scp };
         read.scopes.iter().map(|scope| (scope.clone(), read.clone())).collect()
     }
 
-    /// The requests with an invalid token, if a valid one sets headers. Denying them makes the proxy verify every token.
-    pub(super) fn invalid_token_calls(&self) -> Option<Vec<CallSet>> {
-        let optional = |issuer: &TokenRule| AccessRule {
-            token: Some(Arc::new(TokenRule { is_optional: true, ..issuer.clone() })),
+    /// The requests with an invalid token, at a Gateway or if a valid one sets headers. Denying them makes the proxy verify every token.
+    /// `others` are the objects that may apply to the same pods, whose tokens are valid too.
+    pub(super) fn invalid_token_calls<'s>(
+        &'s self,
+        scope: &PodScope,
+        others: impl Iterator<Item = &'s Self>,
+    ) -> Option<Vec<CallSet>> {
+        let mut issuers = Vec::from_iter(&self.issuers);
+        let sources = BTreeSet::from_iter(issuers.iter().map(|issuer| &issuer.source));
+        issuers
+            .extend(others.flat_map(|other| &other.issuers).filter(|issuer| !self.issuers.contains(issuer)));
+        let optional = |issuer: &&TokenRule| AccessRule {
+            token: Some(Arc::new(TokenRule { is_optional: true, ..TokenRule::clone(issuer) })),
             ..AccessRule::default()
         };
-        let sets_headers = self.issuers.iter().any(|issuer| issuer.header_names().next().is_some());
         let of_source = |source: &TokenSource| {
-            CallSet::all_except(self.issuers.iter().filter(|it| it.source == *source).map(optional).collect())
+            CallSet::all_except(issuers.iter().filter(|it| it.source == *source).map(optional).collect())
         };
-        let sources = std::collections::BTreeSet::from_iter(self.issuers.iter().map(|issuer| &issuer.source));
-        sets_headers.then(|| sources.into_iter().map(of_source).collect())
+        let sets_headers = self.issuers.iter().any(|issuer| issuer.header_names().next().is_some());
+        (sets_headers || scope.gateway.is_some() && !sources.is_empty())
+            .then(|| sources.into_iter().map(of_source).collect())
     }
 }
 
@@ -129,10 +141,9 @@ fn token_locations(rule: &Field<'_>) -> Vec<TokenLocation> {
             .map(TokenLocation::Cookie)
             .chain(names("fromParams").map(TokenLocation::QueryParameter)),
     );
-    match &locations[..] {
-        [] => rule.warn("Istio also reads a token from ?access_token=. If clients send it there, add fromParams and fromHeaders"),
-        [TokenLocation::Header { name, prefix }] if name == "authorization" && prefix.trim_end() == "Bearer" => locations.clear(),
-        _ => {}
+    if matches!(&locations[..], [TokenLocation::Header { name, prefix }] if name == "authorization" && prefix.trim_end() == "Bearer")
+    {
+        locations.clear();
     }
     locations
 }

@@ -62,6 +62,9 @@ pub(super) fn targets<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
     [spec.get("targetRef").one_or_many(), spec.get("targetRefs").items()].concat()
 }
 
+/// The label `app` of Istio's default ingress gateway.
+const GATEWAY_APP: &str = "istio-ingressgateway";
+
 /// The converted Gateways: the selector of each Istio Gateway, and the scope that replaces its pods.
 #[derive(Default)]
 pub(super) struct GatewayPods<'a>(pub(super) Vec<(Field<'a>, PodScope)>);
@@ -77,7 +80,10 @@ impl GatewayPods<'_> {
         let (mut selected, mut is_named) = (Vec::new(), false);
         for (selector, gateway) in &self.0 {
             let labels = selector.labels();
-            let names_label = policy.labels.iter().any(|(name, value)| labels.get(name) == Some(value));
+            let names_label = policy
+                .labels
+                .iter()
+                .any(|(name, value)| labels.get(name) == Some(value) || value == GATEWAY_APP);
             match selects_gateway(inventory, policy, labels) {
                 Some(true) => {
                     selected.push(gateway.clone());
@@ -103,7 +109,7 @@ fn selects_gateway(inventory: &Inventory<'_>, policy: &PodScope, labels: Labels)
     }
     let is_of_gateway = |name: &str| name.contains("ingress") || name.contains("gateway");
     let has_its_labels = policy.labels.iter().all(|(name, value)| selected.labels.get(name) == Some(value));
-    let names_gateway = policy.labels.values().any(|value| value == "istio-ingressgateway")
+    let names_gateway = policy.labels.values().any(|value| value == GATEWAY_APP)
         && selected.labels.values().any(|value| value.ends_with("ingressgateway"));
     if !policy.may_overlap(&selected) {
         Some(false)

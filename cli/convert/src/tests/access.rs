@@ -63,13 +63,13 @@ fn istio_rules_keep_their_callers_and_operations() {
 #[test]
 fn an_istio_restriction_without_a_counterpart_admits_nobody() {
     for (rule, field) in [
-        ("{when: [{key: source.ip, values: [10.0.0.1]}]}", "when[0].key"),
+        ("{when: [{key: source.ip, values: [10.0.0.1]}]}", "when[0].values"),
         ("{form: [{source: {namespaces: [a]}}]}", "form"),
         ("{from: {source: {namespaces: [a]}}}", "from"),
         ("{from: [{source: {notIpBlocks: [10.0.0.1]}}]}", "from[0].source.notIpBlocks"),
         ("{from: [{source: {principals: [other.example/ns/a/sa/b]}}]}", "from[0].source.principals[0]"),
         ("{from: [{source: {principals: ['cluster.local/ns/*/sa/b']}}]}", "from[0].source.principals[0]"),
-        ("{to: [{operation: {paths: ['*/info']}}]}", "to[0].operation.paths[0]"),
+        ("{to: [{operation: {paths: ['/a/*/info']}}]}", "to[0].operation.paths[0]"),
         ("{to: [{operation: {ports: [http]}}]}", "to[0].operation.ports[0]"),
     ] {
         assert_fails_closed(&[&istio(&format!("rules: [{rule}]"))], &format!("spec.rules[0].{field}"));

@@ -80,13 +80,32 @@ fn nothing_becomes_public_that_istio_restricts() {
     let refusing =
         open.replace("route:", "fault: {abort: {httpStatus: 403, percentage: {value: 100}}}, route:");
     assert_eq!(names(&converted(&[&gateway(HTTP), &refusing])), ["public"]);
-    for (policy, widens) in
-        [("istio-system/p {}", true), ("shop/p {selector: {matchLabels: {app: cart}}}", false)]
-    {
+    for (policy, widens) in [
+        ("gateways/p {}", true),
+        ("istio-system/p {}", false),
+        ("shop/p {selector: {matchLabels: {app: cart}}}", false),
+    ] {
         let result = converted(&[&gateway(HTTP), &format!("AuthorizationPolicy {policy}")]);
         let mut own = result.findings.iter().filter(|finding| finding.object == "Gateway edge/public");
         assert_eq!(own.any(|finding| finding.severity == Severity::Widening), widens, "{policy}");
     }
+}
+
+#[test]
+fn policies_of_the_gateways_pods_move_to_the_gateway() {
+    let login = "RequestAuthentication istio-system/login {jwtRules: [{issuer: 'https://a.example', fromHeaders: [{name: x-jwt}]}]}";
+    let policy = "AuthorizationPolicy istio-system/p {selector: {matchLabels: {istio: ingressgateway}}, action: DENY,
+        rules: [{from: [{source: {notRequestPrincipals: ['*']}}], to: [{operation: {hosts: [api.example.com]}}]}]}";
+    let result = converted(&[&gateway(HTTP), login, policy]);
+    let token = "issuer: 'https://a.example', anyAudience: true, from: [{header: x-jwt}]";
+    let required = format!(
+        "[{{deny: {{http: {{hosts: [api.example.com], paths: ['/*']}}, except: {{token: {{{token}}}}}}}}}]"
+    );
+    assert_eq!(result.spec("AccessPolicy", "p-public")["rules"], yaml(&required));
+    assert_eq!(
+        result.spec("AccessPolicy", "login-public")["rules"][0]["deny"]["except"]["token"]["optional"],
+        true
+    );
 }
 
 #[test]

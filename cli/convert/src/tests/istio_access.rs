@@ -68,7 +68,7 @@ fn a_deny_for_requests_without_ports_also_denies_the_other_ports() {
 #[test]
 fn a_deny_with_any_error_closes_the_allow_policies() {
     for (fields, field) in [
-        ("rules: [{to: [{operation: {paths: ['/admin*']}}]}]", "spec.rules[0].to[0].operation.paths[0]"),
+        ("rules: [{to: [{operation: {paths: ['/ad*min']}}]}]", "spec.rules[0].to[0].operation.paths[0]"),
         (
             "rules: [{from: [{source: {requestPrincipals: ['*']}}]}]",
             "spec.rules[0].from[0].source.requestPrincipals",
@@ -121,16 +121,12 @@ fn conditions_on_tokens_get_the_issuers_of_the_request_authentication() {
 #[test]
 fn a_token_that_cannot_be_checked_as_in_istio_admits_nobody() {
     let deny = istio(REQUIRE_TOKEN);
-    for (added, field) in [
-        ("fromHeaders: [{name: x-token}]", "fromHeaders[0]"),
-        ("fromCookies: [session]", "fromCookies[0]"),
-        ("outputClaimToHeaders: [{header: x-user, claim: sub}]", "outputClaimToHeaders"),
-        ("jwksUri: 'http://keys.auth'", "jwksUri"),
-    ] {
+    for (added, field) in
+        [("fromHeaders: [{prefix: a}]", "fromHeaders[0].name"), ("jwksUri: 'http://keys.auth'", "jwksUri")]
+    {
         let login = LOGIN.replace("true", &format!("true, {added}"));
         assert_fails_closed(&[&login, &deny, ALLOW_WEB], &format!("spec.jwtRules[0].{field}"));
     }
-    assert_fails_closed(&[&LOGIN.replace("audiences: [cart],", ""), &deny], "spec.rules[0]");
     let at_waypoint = LOGIN.replace("jwtRules", "targetRefs: [{kind: Service, name: cart}], jwtRules");
     assert_fails_closed(&[&at_waypoint, &deny], "spec.rules[0].from[0].source.notRequestPrincipals");
     let of_some_pods = LOGIN.replace("jwtRules", "selector: {matchLabels: {version: v1}}, jwtRules");

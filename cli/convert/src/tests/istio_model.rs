@@ -203,14 +203,20 @@ fn converted_outcome(table: &AccessTable, is_strict: bool, call: &Call) -> Outco
         return Outcome::Refused;
     }
     let Some(rules) = table.request_rules(caller.as_ref(), call.port) else { return Outcome::Admitted };
-    let decision = rules.decide(&DescribedRequest::new(call.method, call.path), |rule: &TokenRule| {
+    let check = |rule: &TokenRule| {
         let (issuer, subject, group) = call.token.ok_or(TokenError::Missing)?;
         let claims = json!({"iss": issuer, "sub": subject, "aud": "shop", "group": group});
         if claims["iss"] != rule.issuer {
             return Err(TokenError::Issuer);
         }
         rule.check_claims(claims.as_object().unwrap())
-    });
+    };
+    let request = DescribedRequest::new(call.method, call.path);
+    let mut decision = rules.decide(&request, check);
+    if let Some(asked) = decision.authorizer.as_ref().filter(|_| decision.denied.is_empty()) {
+        decision.denied =
+            rules.decide_after_authorizers(std::slice::from_ref(&asked.authorizer), &request, check).denied;
+    }
     assert_ne!(call.port, TCP_PORT, "an http rule names a TCP port");
     match (decision.denied.is_empty(), decision.authorizer) {
         (false, _) => Outcome::Refused,

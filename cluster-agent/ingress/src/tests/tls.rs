@@ -52,7 +52,7 @@ fn a_bad_renewal_keeps_the_last_valid_certificate_until_the_secret_is_deleted() 
         (secret(&rsa.certificate, &ecdsa.key), "tls.key: the private key does not match"),
         (secret(&ecdsa.certificate, &ecdsa.key[..120]), "tls.key: there is no"),
         (secret(&ecdsa.key, &ecdsa.certificate), "tls.crt: "),
-        (secret(VERSION_1, &ecdsa.key), "sign it again with `-extfile"),
+        (secret(VERSION_1, &ecdsa.key), "tls.key: the private key does not match"),
         (json!({"data": {"tls.crt": "", "tls.key": ecdsa.key}}), "tls.key: is not base64"),
         (json!({"type": "kubernetes.io/tls"}), "tls.crt: is missing"),
     ] {

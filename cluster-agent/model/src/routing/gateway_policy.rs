@@ -34,17 +34,9 @@ impl RoutingObjects {
     pub fn gateway_policy_condition(&self, object: &RoutingObject) -> Option<RouteCondition> {
         if let Some((target, _)) = object.rule_policy() {
             let rule = target.rule.as_ref().map(|rule| format!("the rule {rule} of ")).unwrap_or_default();
-            let has_rule = |route: &RoutingObject| {
-                target.rule.is_none() || route.rules().iter().any(|own| own.name == target.rule)
-            };
-            if !self.get(&target.route).is_some_and(|route| has_rule(route)) {
-                return Some(
-                    RouteReason::NoMatchingParent.rejected(format!("Cannot find {rule}the {}", target.route)),
-                );
-            }
             return Some(RouteCondition::holds(
                 "Accepted",
-                format!("Applies to {rule}the {} at its Gateways", target.route),
+                format!("Applies to {rule}the {} at its Gateways, if that exists", target.route),
             ));
         }
         let name = target_gateway(object).filter(|_| object.content.is_ok())?;

@@ -62,6 +62,8 @@ impl CrdField {
             (true, [.., "deny", "http"]) => IN_DENIED_HTTP.concat(),
             (true, [.., "except"] | [.., "exceptAny", "[]"]) => IN_EXCEPTION.concat(),
             (true, [.., "token"]) => field_names::<TokenSpec>().to_vec(),
+            (true, [.., "headers", "[]"]) => field_names::<HeaderMatchSpec>().to_vec(),
+            (true, [.., "from", "[]"]) => field_names::<TokenLocationSpec>().to_vec(),
             (true, [.., "authorizer"]) => field_names::<AuthorizerSpec>().to_vec(),
             (false, []) => field_names::<EgressPolicySpec>().to_vec(),
             (false, ["rules", "[]"]) => field_names::<EgressRuleSpec>().to_vec(),
@@ -95,6 +97,7 @@ fn examples(schema: &Value) -> Vec<Value> {
         _ if schema["x-kubernetes-int-or-string"] == true => {
             vec![schema["minimum"].clone(), json!(format!("{}-{}", schema["minimum"], schema["maximum"]))]
         }
+        (_, Some("boolean")) => vec![json!(true), json!(false)],
         (_, Some("string")) => vec![json!("text")],
         (_, Some("integer")) => vec![schema["minimum"].clone(), schema["maximum"].clone()],
         (_, Some("array")) => examples(&schema["items"]).into_iter().map(|item| json!([item])).collect(),
@@ -162,10 +165,15 @@ fn lists_have_the_limits_of_the_crds() {
 }
 
 #[test]
-fn redaction_hides_only_claims_and_keys() {
+fn redaction_hides_only_claims_keys_and_header_values() {
     // The list of a claim's values is hidden as a whole.
-    for field in CrdField::all().iter().filter(|field| !field.names().ends_with(&["claims", "*", "[]"])) {
-        let is_secret = matches!(field.names()[..], [.., "jwks" | "caBundle"] | [.., "claims", "*"]);
+    let is_list =
+        |names: &[&str]| matches!(names, [.., "claims", "*"] | [.., "headers", "[]", "values" | "notValues"]);
+    for field in
+        CrdField::all().iter().filter(|field| !field.names().strip_suffix(&["[]"]).is_some_and(is_list))
+    {
+        let is_secret =
+            matches!(field.names()[..], [.., "jwks" | "caBundle" | "prefix"]) || is_list(&field.names());
         for value in examples(&field.schema) {
             let expected = if is_secret { json!(HIDDEN) } else { value.clone() };
             assert_eq!(redact(&field.spec_with(value)), field.spec_with(expected));

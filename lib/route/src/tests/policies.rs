@@ -51,7 +51,7 @@ fn invalid_policy_has_no_effect() {
             "affinity: {sessionCookie: {name: a, maxAgeSeconds: 0}}",
             "spec.affinity.sessionCookie.maxAgeSeconds",
         ),
-        ("affinity: {sessionCookie: {name: a, path: /}}", "spec.affinity.sessionCookie.path: unknown field"),
+        ("affinity: {sessionCookie: {name: a, path: a}}", "spec.affinity.sessionCookie.path"),
         ("affinity: {sessionCookie: {name: __Host-a}}", "spec.affinity.sessionCookie.secure"),
         ("retries: {grpcCodes: [OK]}", "spec.retries.grpcCodes"),
         ("faults: {abort: {percent: 1, status: 200}}", "spec.faults.abort.status"),

@@ -75,6 +75,10 @@ pub fn keys(document: &[u8]) -> Result<Vec<IssuerKey>, JwksError> {
 }
 
 fn key(jwk: &serde_json::Value) -> Result<Option<IssuerKey>, &'static str> {
+    // A malformed key of a type that the servers do not store is skipped too.
+    if jwk["kty"] != "RSA" && jwk["crv"] != "P-256" && jwk["crv"] != "P-384" {
+        return Ok(None);
+    }
     let key = SigningKey::parse(jwk)?.and_then(|key| key.to_stored());
     match key.as_ref().and_then(|key| key.kid.as_ref()) {
         Some(kid) if kid.is_empty() || kid.len() > MAX_KID => Err("its `kid` is empty or too long"),

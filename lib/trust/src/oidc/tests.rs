@@ -141,12 +141,13 @@ fn key_is_chosen_by_kid_and_algorithm() {
         .is_ok()
     );
     // The issuer's key determines the signature algorithm. A token whose header names another one is rejected.
-    for alg in ["none", "None", "HS256", "RS512", "PS256", "ES512", ""] {
+    for alg in ["none", "None", "HS256", ""] {
         let expected = Err(JwtError::Algorithm(alg.to_owned()));
         assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), expected);
     }
-    assert_eq!(by(json!({"alg": "RS256", "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
-    assert_eq!(by(json!({"alg": "ES384", "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
+    for alg in ["RS256", "RS512", "PS256", "ES384", "ES512"] {
+        assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), Err(JwtError::UnknownKey("k1".to_owned())));
+    }
 }
 
 #[test]

@@ -67,8 +67,6 @@ pub(super) struct SanitizedRequest<'a, R> {
     pub(super) normalized: NormalizedRequest<'a, R>,
     pub(super) head: &'a dyn RequestFields,
     pub(super) origin: &'a ClientOrigin,
-    /// The port that the client connected to.
-    pub(super) port: &'a str,
     /// Whether the peer is an HTTP proxy whose forwarded headers are believed.
     pub(super) is_from_proxy: bool,
     pub(super) protected: &'static [HeaderName],
@@ -79,6 +77,17 @@ impl<R: RouteRequest> SanitizedRequest<'_, R> {
         self.protected.iter().any(|protected| matches_name(name, protected.as_ref()))
     }
 
+    /// The port of the client's URL. A load balancer may have mapped it to another one.
+    fn requested_port(&self) -> &[u8] {
+        let authority = self.normalized.authority();
+        let digits = authority.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+        match authority.split_at(authority.len() - digits) {
+            ([.., b':'], port @ [_, ..]) => port,
+            _ if self.origin.is_https => b"443",
+            _ => b"80",
+        }
+    }
+
     /// A trusted proxy's own values for the host, the port and the real IP stay.
     fn added_headers(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
         let owned = [
@@ -87,7 +96,7 @@ impl<R: RouteRequest> SanitizedRequest<'_, R> {
         ];
         let others = [
             (FORWARDED_HOST, self.normalized.authority()),
-            (FORWARDED_PORT, self.port.as_bytes()),
+            (FORWARDED_PORT, self.requested_port()),
             (REAL_IP, self.origin.real_ip().as_bytes()),
         ];
         let is_missing = |name| !self.is_from_proxy || self.normalized.header(name).is_none();

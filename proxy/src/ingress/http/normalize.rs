@@ -172,9 +172,7 @@ impl<'d, L: for<'r> RequestFilter<RoutedRequest<'r, 'd>>> RequestFilter<Outbound
                 normalized.host(),
             );
         }
-        let port = connection.forwarded_port(origin);
-        let request =
-            SanitizedRequest { normalized, head: context.head, origin, port, is_from_proxy, protected };
+        let request = SanitizedRequest { normalized, head: context.head, origin, is_from_proxy, protected };
         let mut routed = RoutedRequest {
             rule: self.find_rule(&snapshot, &request),
             snapshot: &snapshot,

@@ -61,14 +61,12 @@ fn ambiguous_patterns_are_rejected() {
     let long = format!("/{}", "a".repeat(MAX_PATH_LENGTH));
     let table = [
         ("", Relative),
-        ("*", Relative),
         ("public/*", Relative),
-        ("/public*", Wildcard),
+        ("/pub*lic", Wildcard),
         ("/*/a", Wildcard),
         ("/a%2Fb", Character('%')),
         ("/a;b", Character(';')),
         ("/a?b", Character('?')),
-        ("/ä", Character('ä')),
         ("//", Segment),
         ("/a//*", Segment),
         ("/a/../*", Segment),
@@ -78,7 +76,9 @@ fn ambiguous_patterns_are_rejected() {
     for (text, error) in table {
         assert_eq!(PathPattern::parse(text), Err(error), "{text}");
     }
-    for text in ["/", "/a/", "/.well-known/*", "/v1/things:list", &long[..MAX_PATH_LENGTH]] {
+    for text in
+        ["/", "*", "/ä", "/public*", "/a/", "/.well-known/*", "/v1/things:list", &long[..MAX_PATH_LENGTH]]
+    {
         assert!(PathPattern::parse(text).is_ok(), "{text}");
     }
 }

@@ -19,7 +19,13 @@ const TO_LOCAL: &str = "{backendRefs: [{name: local, port: 80}]}";
 /// The peer addresses are only labels: every connection uses the loopback interface.
 const CLIENT: &str = "192.0.2.1:1000";
 const LOAD_BALANCER: &str = "198.51.100.1:1000";
-const FORWARDED: &str = "x-forwarded-for: 192.0.2.1|x-forwarded-proto: http||";
+
+/// The headers that the ingress adds to a request of [`CLIENT`].
+fn forwarded(host: &str) -> String {
+    format!(
+        "x-forwarded-for: 192.0.2.1|x-forwarded-proto: http|x-forwarded-host: {host}|x-forwarded-port: 80|x-real-ip: 192.0.2.1|"
+    )
+}
 
 fn get(host: &str, target: &str) -> String {
     format!("GET {target} HTTP/1.1|Host: {host}||")
@@ -140,12 +146,15 @@ async fn the_backend_gets_the_host_and_the_path_that_were_matched() {
     let mut app = RawApp::start().await;
     let mesh = ingress_to(&[app.address], "{matches: [{path: {value: /public}}], backendRefs: [CART]}").await;
     let _client = mesh.send(&get("Shop.test.:80", "//x/%2e./%70ublic/a%2Fb?q=/../")).await;
-    let _server =
-        app.expect(&format!("GET /public/a%2Fb?q=/../ HTTP/1.1|Host: Shop.test.:80|{FORWARDED}")).await;
-    let _client = mesh.send(&get("internal", "http://shop.test/public")).await;
     let _server = app
-        .expect("GET /public HTTP/1.1|x-forwarded-for: 192.0.2.1|x-forwarded-proto: http|Host: shop.test||")
+        .expect(&format!(
+            "GET /public/a%2Fb?q=/../ HTTP/1.1|Host: Shop.test.:80|{}|",
+            forwarded("Shop.test.:80")
+        ))
         .await;
+    let _client = mesh.send(&get("internal", "http://shop.test/public")).await;
+    let _server =
+        app.expect(&format!("GET /public HTTP/1.1|{}Host: shop.test||", forwarded("shop.test"))).await;
     for (request, status) in [
         (get("shop.test", "/public/../admin"), "404"),
         (get("shop.test", "/public/..%2fadmin"), "400"),
@@ -164,7 +173,8 @@ async fn repeated_slashes_reach_the_backend_if_merging_is_off() {
     let mesh = ingress_to(&[app.address], TO_CART).await;
     mesh.set_gateway(edited_gateway(|config| config.settings.merge_slashes = false));
     let _client = mesh.send(&get("shop.test", "/a/./http://b")).await;
-    let _server = app.expect(&format!("GET /a/http://b HTTP/1.1|Host: shop.test|{FORWARDED}")).await;
+    let _server =
+        app.expect(&format!("GET /a/http://b HTTP/1.1|Host: shop.test|{}|", forwarded("shop.test"))).await;
 }
 
 #[tokio::test]
@@ -187,15 +197,16 @@ async fn forwarded_headers_are_believed_only_from_a_trusted_proxy() {
     let sinks = &Arc::clone(&mesh.chain.client.context.metrics).sinks;
     let request = "GET / HTTP/1.1|Host: Shop.test|X-Forwarded-For: 192.0.2.8, 192.0.2.9|X_Forwarded_For: x|\
         X-Forwarded-Proto: https|Forwarded: for=x|X-Real-IP: x|Sealane-Client-Id: admin|Connection: x-forwarded-for||";
-    let trusted =
-        "Forwarded: for=x|X-Real-IP: x|x-forwarded-for: 192.0.2.9, 198.51.100.1|x-forwarded-proto: https||";
-    for (peer, headers, address) in [(CLIENT, FORWARDED, "192.0.2.1"), (LOAD_BALANCER, trusted, "192.0.2.9")]
+    let trusted = "Forwarded: for=x|X-Real-IP: x|x-forwarded-for: 192.0.2.9, 198.51.100.1|x-forwarded-proto: https|x-forwarded-host: Shop.test|x-forwarded-port: 443|";
+    let untrusted = forwarded("Shop.test");
+    for (peer, headers, address) in
+        [(CLIENT, untrusted.as_str(), "192.0.2.1"), (LOAD_BALANCER, trusted, "192.0.2.9")]
     {
         mesh.enter_as(peer, None).await;
         let tap = || sinks.poll_tap(service(), Tap::default()).unwrap().events.pop();
         tap();
         let mut client = mesh.send(request).await;
-        let mut server = app.expect(&format!("GET / HTTP/1.1|Host: Shop.test|{headers}")).await;
+        let mut server = app.expect(&format!("GET / HTTP/1.1|Host: Shop.test|{headers}|")).await;
         server.send(OK).await;
         client.expect(OK).await;
         app.release(server);
@@ -255,7 +266,7 @@ async fn requests_in_flight_are_limited_for_each_client_and_in_total() {
             config.settings.max_streams = 1;
         }));
         let request = get("shop.test", "/");
-        let forwarded = format!("GET / HTTP/1.1|Host: shop.test|{FORWARDED}");
+        let forwarded = format!("GET / HTTP/1.1|Host: shop.test|{}|", forwarded("shop.test"));
         let mut client = mesh.connect().await;
         mesh.enter_as(second_peer, None).await;
         // The second round shows that a finished request no longer counts.

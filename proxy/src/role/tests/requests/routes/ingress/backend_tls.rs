@@ -82,7 +82,7 @@ async fn alpn_selects_http2_except_for_a_websocket() {
     assert_eq!(browser.call(h2_request(Method::GET, "/")).await.status(), 200);
 
     let mut client = mesh.send(&format!("GET / HTTP/1.1|Host: a|{UPGRADE}||")).await;
-    let mut server = http1.expect(&format!("GET / HTTP/1.1|Host: a|{UPGRADE}|{FORWARDED}")).await;
+    let mut server = http1.expect(&format!("GET / HTTP/1.1|Host: a|{UPGRADE}|{}|", forwarded("a"))).await;
     let switched = format!("HTTP/1.1 101 Switching Protocols|{UPGRADE}||ping");
     server.send(&switched).await;
     client.expect(&switched).await;

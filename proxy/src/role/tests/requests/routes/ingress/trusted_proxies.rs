@@ -27,7 +27,7 @@ async fn no_x_forwarded_header_or_trailer_of_a_client_passes() {
     let start = "POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|X-Forwardedness: 1|";
     let forged = "X-Forwarded-User: admin|x_forwarded_preferred_username: admin|";
     let _client = mesh.send(&format!("{start}{forged}|0|{forged}X-Sum: 1||")).await;
-    let _server = app.expect(&format!("{start}{FORWARDED}0|X-Sum: 1||")).await;
+    let _server = app.expect(&format!("{start}{}|0|X-Sum: 1||", forwarded("a"))).await;
 
     let (client, mut request) = (mesh.connect_h2().await, h2_request(Method::GET, "/a"));
     request.headers_mut().insert("x-forwarded-email", "admin".parse().unwrap());
