@@ -71,10 +71,11 @@ def check_both_versions(lab: Lab, service: Service, client: Command) -> Results:
     return {"http1": check(lab, service, client, "1.1"), "http2": check(lab, service, client, "2")}
 
 
-def build_dotnet(lab: Lab) -> list[Path]:
+def build_dotnet(lab: Lab, source: Path = APPS / "dotnet_probe/Probe.cs") -> list[Path]:
     dotnet, project = lab.packages["conda"] / "lib/dotnet/dotnet", lab.directory.parent / "project"
     if not project.exists():
         shutil.copytree(APPS / "dotnet_probe", project)
+        shutil.copy(source, project / "Probe.cs")
         lab.run([dotnet, "build", project, "--disable-build-servers", "--output", project / "out"], DOTNET_ENVIRONMENT)
     return [dotnet, project / "out/Probe.dll"]
 

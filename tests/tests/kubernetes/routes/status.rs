@@ -151,7 +151,7 @@ async fn invalid_policy_is_rejected_or_gets_a_condition(plane: &ControlPlane) ->
         (json!({"spillBelowHealthyPercent": 101}), "less than or equal to 100"),
         (json!({"affinity": {"cookie": "a", "header": "b"}}), "exactly one of"),
         (json!({"affinity": {"cookie": "a", "sessionCookie": {"name": "b"}}}), "exactly one of"),
-        (json!({"affinity": {"sessionCookie": {"name": "a", "path": "/"}}}), "has an unknown field"),
+        (json!({"affinity": {"sessionCookie": {"name": "a", "httpOnly": false}}}), "has an unknown field"),
     ] {
         let result = plane.apply(&policy(spec)).await;
         ensure!(result.as_ref().is_err_and(|error| format!("{error:#}").contains(message)), "{result:?}");

@@ -8,6 +8,7 @@ use sealane_proto::agent::v1::{
 };
 use sealane_proto::required_features::SUPPORTED;
 use sealane_proto::types::v1::{Candidate, Import, ServiceKey, UnreachedCluster};
+use serde_json::json;
 
 fn texts(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
@@ -162,4 +163,25 @@ fn legacy_proxy_keeps_an_import_without_exporters() {
         ..Default::default()
     };
     assert_eq!(downgraded(delta.clone(), 0), delta);
+}
+
+#[test]
+fn released_ingress_gets_no_unknown_field_and_fails_a_rule_with_a_limit() {
+    let rules = json!([
+        {"filters": {}, "session_persistence": {}, "policies": [{"compression": {}}]},
+        {"filters": {}, "policies": [{"max_body_bytes": 1}]},
+    ]);
+    let settings = json!({"trustedProxies": [], "compression": {}, "forwardedHeaderSources": ["10.0.0.0/8"]});
+    let ingress = IngressDelta {
+        gateway: Some(json!({"settings": settings}).to_string().into_bytes()),
+        virtual_hosts: vec![json!({"tables": [{"rules": rules}]}).to_string().into_bytes()],
+        ..IngressDelta::default()
+    };
+    let ingress =
+        downgraded(ProxyDelta { ingress: Some(ingress), ..ProxyDelta::default() }, 0).ingress.unwrap();
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap();
+    assert_eq!(parse(&ingress.gateway.unwrap())["settings"], json!({"trustedProxies": ["10.0.0.0/8"]}));
+    let rules = &parse(&ingress.virtual_hosts[0])["tables"][0]["rules"];
+    assert_eq!(rules[0], json!({"filters": {}}));
+    assert!(rules[1]["filters"]["error"].is_string() && rules[1].get("policies").is_none());
 }
