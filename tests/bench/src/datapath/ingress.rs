@@ -8,6 +8,7 @@ mod client;
 mod gateway;
 mod peers;
 mod results;
+pub(super) mod serial;
 mod setup;
 mod tls;
 

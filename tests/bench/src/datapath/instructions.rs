@@ -10,6 +10,7 @@ mod results;
 
 use super::backend::{BenchBackend, response_buffer};
 use super::grpc::{self, GrpcBackend};
+use super::ingress::serial::SerialClient;
 use super::load::{self, RESPONSE_TIMEOUT};
 use super::sealane::{self, ChainOptions, SealaneChain, SessionMode};
 use super::{binary, namespace, proxy_binary};
@@ -21,6 +22,7 @@ use clap::ValueEnum;
 use results::{LoadCounts, RoundCounts};
 use sealane_demo::harness::LocalLab;
 use sealane_lab::grpc::EchoClient;
+use sealane_lab::https_client::HttpVersion;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -59,6 +61,10 @@ enum CountedLoad {
     Tcp,
     /// A new opaque TCP connection with one request.
     Connects,
+    /// An HTTP/1.1 request on an open TLS connection to a Gateway, for a route without policies.
+    IngressHttp1,
+    /// The same request over HTTP/2.
+    IngressHttp2,
 }
 
 impl CountedLoad {
@@ -68,6 +74,8 @@ impl CountedLoad {
             Self::Grpc => "gRPC call",
             Self::Tcp => "opaque TCP request",
             Self::Connects => "new TCP connection",
+            Self::IngressHttp1 => "HTTP/1.1 request to a Gateway",
+            Self::IngressHttp2 => "HTTP/2 request to a Gateway",
         }
     }
 
@@ -76,7 +84,7 @@ impl CountedLoad {
         match self {
             Self::Http1 => Some("shop/echo"),
             Self::Grpc => Some("shop/grpc"),
-            Self::Tcp | Self::Connects => None,
+            Self::Tcp | Self::Connects | Self::IngressHttp1 | Self::IngressHttp2 => None,
         }
     }
 }
@@ -148,26 +156,43 @@ async fn measure(
     eprintln!("{}: {}", load.name(), proxy.display());
     let callgrind = Callgrind::wrap(proxy)?;
     let lab = LocalLab::new(sealane.to_owned(), &std::env::temp_dir(), "info")?;
+    let version = match load {
+        CountedLoad::IngressHttp1 => HttpVersion::Http1,
+        CountedLoad::IngressHttp2 => HttpVersion::Http2,
+        _ => return measure_chain(args, &lab, &callgrind, load).await,
+    };
+    let mut client = SerialClient::start(&lab, callgrind.program(), version).await?;
+    let counter = RoundCounter { callgrind: &callgrind, proxies: [None, Some(client.process()?), None] };
+    counter.count(async || client.request().await).await
+}
+
+async fn measure_chain(
+    args: &InstructionsArgs,
+    lab: &LocalLab,
+    callgrind: &Callgrind,
+    load: CountedLoad,
+) -> Result<Vec<RoundCounts>> {
     let program = callgrind.program();
     let mut options = ChainOptions::through_gateway(Some(&program), load.meshed_service().is_some(), 1);
     if args.no_sessions {
         options.sessions = SessionMode::Off;
     }
-    let chain = SealaneChain::start(&lab, &options).await?;
-    let _backend = BenchBackend::start(sealane::backend(&lab))?;
+    let chain = SealaneChain::start(lab, &options).await?;
+    let _backend = BenchBackend::start(sealane::backend(lab))?;
     let entry = chain.wait_until_reachable().await?;
-    let counter = RoundCounter { callgrind: &callgrind, chain: &chain };
-    let rounds = match load {
-        CountedLoad::Http1 | CountedLoad::Tcp => {
-            let (mut stream, mut response) = (load::open(entry).await?, response_buffer());
-            counter.count(async || load::round_trip(&mut stream, &mut response).await).await?
-        }
-        CountedLoad::Grpc => {
-            let _backend = GrpcBackend::start(sealane::grpc_backend(&lab))?;
-            let mut client = EchoClient::connect(chain.export_grpc(&lab).await?).await?;
-            counter.count(async || client.unary(grpc::PAYLOAD).await.map(drop)).await?
-        }
-        CountedLoad::Connects => counter.count(async || request_and_close(entry).await).await?,
+    let counter = RoundCounter { callgrind, proxies: chain.proxies()?.map(Some) };
+    let rounds = if load == CountedLoad::Grpc {
+        let _backend = GrpcBackend::start(sealane::grpc_backend(lab))?;
+        let mut client = EchoClient::connect(chain.export_grpc(lab).await?).await?;
+        chain.freeze_probers()?;
+        counter.count(async || client.unary(grpc::PAYLOAD).await.map(drop)).await?
+    } else if load == CountedLoad::Connects {
+        chain.freeze_probers()?;
+        counter.count(async || request_and_close(entry).await).await?
+    } else {
+        let (mut stream, mut response) = (load::open(entry).await?, response_buffer());
+        chain.freeze_probers()?;
+        counter.count(async || load::round_trip(&mut stream, &mut response).await).await?
     };
     if let Some(service) = load.meshed_service() {
         chain.check_requests_counted(service, (ROUND_REQUESTS * ROUNDS).into()).await?;
@@ -187,18 +212,22 @@ async fn request_and_close(entry: SocketAddr) -> Result<()> {
 /// Counts the instructions of a chain's proxies in each round of a load.
 struct RoundCounter<'a> {
     callgrind: &'a Callgrind,
-    chain: &'a SealaneChain,
+    /// The process of each hop that the load has.
+    proxies: [Option<u32>; 3],
 }
 
 impl RoundCounter<'_> {
     async fn count(&self, mut request: impl AsyncFnMut() -> Result<()>) -> Result<Vec<RoundCounts>> {
-        let (proxies, mut rounds) = (self.chain.proxies()?, Vec::new());
-        self.chain.freeze_probers()?;
+        let mut rounds = Vec::new();
+        let take_count = async |proxy| match proxy {
+            Some(process) => self.callgrind.take_count(process).await,
+            None => Ok(0),
+        };
         for _ in 0..=ROUNDS {
             for _ in 0..ROUND_REQUESTS {
                 tokio::time::timeout(RESPONSE_TIMEOUT, request()).await.context("no response in time")??;
             }
-            let [out, gateway, inbound] = proxies.map(|proxy| self.callgrind.take_count(proxy));
+            let [out, gateway, inbound] = self.proxies.map(&take_count);
             rounds.push(tokio::try_join!(out, gateway, inbound)?.into());
         }
         // The first round is the warm-up.

@@ -71,6 +71,17 @@ impl HttpsTarget {
         self.client("http/1.1", Resumption::disabled())?.connect().await
     }
 
+    /// Opens an HTTP/2 connection.
+    pub(super) async fn connect_http2(&self) -> Result<SendRequest<Bytes>> {
+        let stream = self.client("h2", Resumption::disabled())?.connect().await?;
+        let mut builder = h2::client::Builder::new();
+        builder.initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        let (sender, connection) = builder.handshake(stream).await?;
+        // An error of the connection also fails its requests.
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
     /// Waits until the request of every route succeeds. Then checks that a large table matches both host and path.
     pub(super) async fn wait_for_routes(&self, routes: RouteTable) -> Result<()> {
         let count = if routes == RouteTable::Large { ROUTES } else { 1 };
@@ -130,15 +141,9 @@ impl HttpsTarget {
     }
 
     async fn http2_clients(&self) -> Result<ClosedLoop> {
-        let request = Request::get(format!("https://{HOST}/1k")).header(USER_AGENT, "bench");
-        let request = request.header(ACCEPT, "*/*").body(())?;
-        let (client, mut load) = (self.client("h2", Resumption::disabled())?, ClosedLoop::default());
-        let mut builder = h2::client::Builder::new();
-        builder.initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        let (request, mut load) = (http2_request()?, ClosedLoop::default());
         for _ in 0..HTTP2_CONNECTIONS {
-            let (sender, connection) = builder.handshake::<_, Bytes>(client.connect().await?).await?;
-            // An error of the connection also fails its requests.
-            tokio::task::spawn_local(connection);
+            let sender = self.connect_http2().await?;
             for _ in 0..CLIENTS / HTTP2_CONNECTIONS {
                 let (sender, request) = (sender.clone(), request.clone());
                 load.add_client(async move || {
@@ -164,7 +169,14 @@ impl HttpsTarget {
     }
 }
 
-async fn send_http2_request(sender: SendRequest<Bytes>, request: Request<()>) -> Result<()> {
+pub(super) fn http2_request() -> Result<Request<()>> {
+    Ok(Request::get(format!("https://{HOST}/1k"))
+        .header(USER_AGENT, "bench")
+        .header(ACCEPT, "*/*")
+        .body(())?)
+}
+
+pub(super) async fn send_http2_request(sender: SendRequest<Bytes>, request: Request<()>) -> Result<()> {
     let (response, _) = sender.ready().await?.send_request(request, true)?;
     let response = response.await?;
     ensure!(response.status() == StatusCode::OK, "the response has the status {}", response.status());

@@ -23,8 +23,8 @@ pub(super) fn report(loads: &[LoadCounts], requests: u32) -> BenchReport {
         let mut headline = format!("{name}: {} instructions", measured[3]);
         table.rows.push(row((*name).to_owned(), &measured));
         if let Some(baseline) = per_request(baseline, requests) {
-            let changes =
-                [0, 1, 2, 3].map(|at| format!("{:+.2}%", (measured[at] / baseline[at] - 1.0) * 100.0));
+            let changes = [0, 1, 2, 3]
+                .map(|at| format!("{:+.2}%", (measured[at] - baseline[at]) / baseline[at].max(1.0) * 100.0));
             headline += &format!(", {} against the baseline", changes[3]);
             table.rows.push(row(format!("{name}, baseline"), &baseline));
             table.rows.push(row(format!("{name}, change"), &changes));
