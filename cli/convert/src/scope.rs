@@ -4,6 +4,7 @@
 use crate::field::Field;
 use crate::labels::{Labels, is_mesh_label, selects};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The labels of a node that Istio also matches against the selectors of policies.
 const ISTIO_NODE_LABELS: [&str; 3] =
@@ -26,6 +27,8 @@ pub(crate) struct GatewayScope {
     pub(crate) name: String,
     pub(crate) http_ports: Vec<u16>,
     pub(crate) tcp_ports: Vec<u16>,
+    /// The ports of the pods of Istio's gateway, each with the port of its Service. Empty if the input lacks that Service.
+    pub(crate) service_ports: BTreeSet<(u16, u16)>,
 }
 
 impl PodScope {

@@ -214,6 +214,31 @@ fn read_action(spec: &Field<'_>, is_dry_run: bool) -> Option<Action> {
     action
 }
 
+/// The policy's targets, and for a restriction with an unknown target all pods that it may protect.
+fn policy_scopes(
+    inventory: &Inventory<'_>,
+    gateways: &GatewayPods<'_>,
+    spec: &Field<'_>,
+    action: Action,
+) -> Vec<(PodScope, Option<TargetService>)> {
+    let scopes = scopes(inventory, gateways, spec);
+    if !spec.get("selector").is_set() && !spec.get("targetRef").is_set() {
+        spec.alternatives("targetRefs");
+    }
+    if scopes.len() >= targets(spec).len() {
+        return scopes;
+    }
+    spec.get("rules").accept();
+    match action {
+        Action::Allow => scopes,
+        _ if targets(spec).iter().any(|target| target.peek()["kind"] == "GatewayClass") => {
+            vec![(PodScope::default(), None)]
+        }
+        // An unknown target, such as a waypoint, may protect any pod of the namespace.
+        _ => vec![(PodScope::new(&spec.object.namespace, Labels::new()), None)],
+    }
+}
+
 fn read<'a>(
     inventory: &Inventory<'_>,
     object: &'a InputObject,
@@ -225,24 +250,9 @@ fn read<'a>(
     let spec = object.access_spec();
     let is_dry_run = is_dry_run(object);
     let Some(action) = read_action(&spec, is_dry_run) else { return Vec::new() };
-    let (mut scopes, rules) = (scopes(inventory, gateways, &spec), spec.get("rules"));
+    let rules = spec.get("rules");
     rules.reject_null_items();
-    if !spec.get("selector").is_set() && !spec.get("targetRef").is_set() {
-        spec.alternatives("targetRefs");
-    }
-    if scopes.len() < targets(&spec).len() {
-        rules.accept();
-        // An unknown target, such as a waypoint, may protect any pod of the namespace.
-        if action != Action::Allow {
-            let is_mesh_wide = targets(&spec).iter().any(|target| target.peek()["kind"] == "GatewayClass");
-            let pods = if is_mesh_wide {
-                PodScope::default()
-            } else {
-                PodScope::new(&object.namespace, Labels::new())
-            };
-            scopes = vec![(pods, None)];
-        }
-    }
+    let scopes = policy_scopes(inventory, gateways, &spec, action);
     let provider = (action == Action::Custom).then(|| spec.get("provider").get("name"));
     let authorizer = provider.and_then(|name| providers.authorizer(inventory, &name)).map(Arc::new);
     let trust_domain = &inventory.options.trust_domain;

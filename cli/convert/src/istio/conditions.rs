@@ -193,10 +193,15 @@ impl RuleReader<'_> {
     fn pod_port(&self, field: &Field<'_>) -> Option<u16> {
         let port: u16 = field.require(field.integer())?;
         if let Some(gateway) = &self.scope.gateway {
-            // Istio's gateway pods listen on 8080 and 8443 for their Service's ports 80 and 443.
             let is_listener =
                 |port: &u16| gateway.http_ports.contains(port) || gateway.tcp_ports.contains(port);
-            let listener = [Some(port), port.checked_sub(8000)].into_iter().flatten().find(is_listener);
+            let of_service = gateway.service_ports.iter().filter(|(target, _)| *target == port);
+            if let [listener] = Vec::from_iter(of_service.map(|(_, own)| *own).filter(is_listener))[..] {
+                return Some(listener);
+            }
+            // By default, Istio's gateway pods listen on 8080 and 8443 for their Service's ports 80 and 443.
+            let by_default = port.checked_sub(8000).filter(|_| gateway.service_ports.is_empty());
+            let listener = [Some(port), by_default].into_iter().flatten().find(is_listener);
             match listener {
                 Some(listener) if listener != port => {
                     field.warn(format!("is taken for the listener on port {listener}"))

@@ -7,7 +7,7 @@ mod client_validation;
 use super::NETWORKING;
 use super::targets::GatewayPods;
 use crate::field::{Field, InputObject};
-use crate::inventory::list;
+use crate::inventory::{Inventory, list};
 use crate::manifest::{GATEWAY_VERSION, check_manifest, manifest};
 use crate::output::Output;
 use crate::scope::{GatewayScope, PodScope};
@@ -146,7 +146,8 @@ fn convert_one<'a>(
         "the Gateway gets its own pods, a public load balancer and the ServiceAccount sealane-ingress-NAME. Move its DNS names, \
          and allow it in the backends' policies. Of what restricts Istio's gateway, only the AuthorizationPolicies of the input apply to it",
     );
-    pods.0.push((selector, gateway_scope(namespace, name, &listeners)));
+    let scope = gateway_scope(namespace, name, &listeners, service_ports(output.inventory, &selector));
+    pods.0.push((selector, scope));
     let converted = Vec::from_iter(listeners.iter().map(|listener| listener.to_json(namespace)));
     let mut gateway = manifest(
         GATEWAY_VERSION,
@@ -175,13 +176,36 @@ fn convert_one<'a>(
     (!object.has_errors()).then_some(listeners)
 }
 
-fn gateway_scope(namespace: &str, name: &str, listeners: &[Listener<'_>]) -> PodScope {
+/// The ports of the selected pods, each with the port of their Service that leads to it.
+fn service_ports(inventory: &Inventory<'_>, selector: &Field<'_>) -> BTreeSet<(u16, u16)> {
+    let (pods, mut ports) = (PodScope { labels: selector.labels(), ..PodScope::default() }, BTreeSet::new());
+    for service in inventory.selected_services(&pods).filter(|_| !pods.labels.is_empty()) {
+        for port in &service.ports {
+            ports.extend(
+                inventory.resolve_target_port(service, port).into_iter().map(|target| (target, port.number)),
+            );
+        }
+    }
+    ports
+}
+
+fn gateway_scope(
+    namespace: &str,
+    name: &str,
+    listeners: &[Listener<'_>],
+    service_ports: BTreeSet<(u16, u16)>,
+) -> PodScope {
     let ports = |is_http: bool| {
         let of_protocol =
             listeners.iter().filter(|listener| listener.kind.protocol().starts_with("HTTP") == is_http);
         Vec::from_iter(BTreeSet::from_iter(of_protocol.map(|listener| listener.port)))
     };
-    let gateway = GatewayScope { name: name.to_owned(), http_ports: ports(true), tcp_ports: ports(false) };
+    let gateway = GatewayScope {
+        name: name.to_owned(),
+        http_ports: ports(true),
+        tcp_ports: ports(false),
+        service_ports,
+    };
     PodScope { gateway: Some(gateway), ..PodScope::new(namespace, Default::default()) }
 }
 

@@ -109,6 +109,20 @@ fn policies_of_the_gateways_pods_move_to_the_gateway() {
 }
 
 #[test]
+fn a_port_of_the_gateways_pods_becomes_the_port_of_their_service() {
+    let service = "Service istio-system/edge {selector: {istio: ingressgateway}, ports: [{port: 80, targetPort: 9090}]}";
+    let policy =
+        "AuthorizationPolicy istio-system/p {selector: {matchLabels: {istio: ingressgateway}}, action: DENY,
+        rules: [{to: [{operation: {ports: ['9090'], hosts: [api.example.com]}}]}]}";
+    let has_port_error = |objects: &[&str]| {
+        let findings = converted_with(objects, &options()).findings;
+        findings.iter().any(|finding| finding.reason.contains("is no port of the Gateway"))
+    };
+    assert!(!has_port_error(&[&gateway(HTTP), service, policy]));
+    assert!(has_port_error(&[&gateway(HTTP), policy]));
+}
+
+#[test]
 fn without_the_option_a_gateway_changes_nothing_but_the_warnings() {
     let options = Options { converts_gateways: false, ..options() };
     let both = bound(&format!("hosts: [cart], http: [{{{TO_CART}}}]")).replace("public", "public, mesh");
