@@ -239,4 +239,17 @@ mod tests {
         assert_eq!(labels(AUTO_MODE), [AUTO_MODE_GATE_LABEL]);
         assert_eq!(labels(AwsPlatform { controller: true, ..AUTO_MODE }).len(), 2);
     }
+
+    #[test]
+    fn a_gateway_is_public_only_if_the_east_west_gateways_are() {
+        for (of_gateways, scheme) in [
+            (json!({SCHEME: "internet-facing"}), "internet-facing"),
+            (json!({SCHEME: "internal"}), "internal"),
+            (json!({INTERNAL_ANNOTATION: "true"}), "internal"),
+        ] {
+            let annotations = CONTROLLER.ingress_annotations(of_gateways.as_object().unwrap());
+            let found = [SCHEME, TARGET_TYPE, TARGET_GROUP_ATTRIBUTES].map(|key| &annotations[key]);
+            assert_eq!(found, [scheme, "ip", "preserve_client_ip.enabled=true"]);
+        }
+    }
 }

@@ -89,6 +89,15 @@ run "a_member_lets_others_reach_its_gateway_alone" {
     error_message = "The gateway takes PROXY headers from the load balancer's network."
   }
   assert {
+    condition = alltrue([for name, value in {
+      scheme                  = "internal"
+      nlb-target-type         = "ip"
+      target-group-attributes = "preserve_client_ip.enabled=true"
+      healthcheck-port        = ""
+    } : lookup(output.gateway_load_balancer.ingress_annotations, "service.beta.kubernetes.io/aws-load-balancer-${name}", "") == value])
+    error_message = "A Gateway gets the same kind of load balancer, but no PROXY header and its own health check."
+  }
+  assert {
     condition = (
       output.gateway_load_balancer.namespace_labels == { "elbv2.k8s.aws/pod-readiness-gate-inject" = "enabled" }
       && output.server_load_balancer.namespace_labels == output.gateway_load_balancer.namespace_labels

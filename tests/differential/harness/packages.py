@@ -84,7 +84,10 @@ REGISTRIES = {
     "debian": Registry(
         "apt-get",
         _debian,
-        {"PATH": ["usr/bin", "usr/sbin"], "LD_LIBRARY_PATH": ["usr/lib", f"usr/lib/{MULTIARCH}", f"lib/{MULTIARCH}"]},
+        {
+            "PATH": ["usr/bin", "usr/sbin"],
+            "LD_LIBRARY_PATH": ["usr/lib", f"usr/lib/{MULTIARCH}", f"usr/lib/{MULTIARCH}/pulseaudio", f"lib/{MULTIARCH}"],
+        },
     ),
 }
 

@@ -49,6 +49,7 @@ spec:
     - backendRefs: &site [{name: site, port: 80}]
     - {name: admin, matches: [{path: {value: /admin}}], backendRefs: *site}
     - {name: api, matches: [{path: {value: /api}}], backendRefs: *site}
+    - {name: session, matches: [{path: {value: /session}}], backendRefs: *site}
     - {name: forms, matches: [{path: {value: /forms}}], backendRefs: *site}
     - {matches: [{path: {value: /sticky}}], backendRefs: *site, sessionPersistence: {sessionName: pod}}
     - matches: [{path: {value: /filter}}]
@@ -77,6 +78,18 @@ spec:
     - deny: {http: {headers: [{name: user-agent, values: ['*bot*']}]}}
 ---
 apiVersion: sealane.dev/v1alpha1
+kind: AccessPolicy
+metadata: {name: session, namespace: shop}
+spec:
+  targetRef: {kind: HTTPRoute, name: site, sectionName: session}
+  rules:
+    - http:
+        authorizer: {service: site, port: 80, protocol: HTTP, timeout: 10s, path: /auth, admitStatuses: [202],
+          requestHeaders: [cookie], responseHeaders: [x-id-token]}
+        token: {issuer: login, anyAudience: true, jwks: '$JWKS', claimHeaders: {x-email: email}, fromAuthorizer: true,
+          from: [{header: x-id-token}]}
+---
+apiVersion: sealane.dev/v1alpha1
 kind: TrafficPolicy
 metadata: {name: forms, namespace: shop}
 spec:
@@ -85,12 +98,14 @@ spec:
   compression: {minBytes: 0}
 ";
 
-/// Repeats each head in `X-Seen`. As the authorizer at `/auth`, it admits a request with a session.
-async fn serve(listener: TcpListener) {
+/// Repeats each head in `X-Seen`. As the authorizer at `/auth`, it admits a request with a session, and gives the session 1 this token.
+async fn serve(listener: TcpListener, token: String) {
     let mut connections = JoinSet::new();
     while let Ok((mut stream, _)) = listener.accept().await {
+        let token = token.clone();
         connections.spawn(async move {
             let head = read_head(&mut stream).await?;
+            let token = if head.contains("session=1") { &token } else { "a.b.c" };
             let start = match (head.contains(" /auth"), head.contains("cookie: session")) {
                 (true, true) => "202 Accepted\r\nX-User: ann\r\nSet-Cookie: session=renewed",
                 (true, false) => "401 Unauthorized",
@@ -98,7 +113,11 @@ async fn serve(listener: TcpListener) {
             };
             let seen = head.replace("\r\n", "|");
             let rest = "Connection: close\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nok";
-            stream.write_all(format!("HTTP/1.1 {start}\r\nX-Seen: {seen}\r\n{rest}").as_bytes()).await?;
+            stream
+                .write_all(
+                    format!("HTTP/1.1 {start}\r\nX-Id-Token: {token}\r\nX-Seen: {seen}\r\n{rest}").as_bytes(),
+                )
+                .await?;
             anyhow::Ok(stream.read_to_end(&mut Vec::new()).await?)
         });
     }
@@ -116,6 +135,7 @@ async fn check_requests(http: SocketAddr, token: &str) -> Result<()> {
     let (in_header, in_cookie) =
         (format!("X-Token: {token}|X_Email: forged"), format!("Cookie: a=b; token={token}"));
     let (in_query, of_bot) = (format!("GET /api?token={token}"), format!("{in_header}|User-Agent: a bot"));
+    let with_own_token = format!("Cookie: session=2|X-Id-Token: {token}");
     for (line, rest, expected) in [
         ("GET /", "X-Forwarded-For: forged|X-User: forged|X-Email: forged", "|x-forwarded-for: 192.0.2.7|"),
         ("GET /", "X-Forwarded-Host: forged", "|x-forwarded-host: site.test|"),
@@ -126,6 +146,8 @@ async fn check_requests(http: SocketAddr, token: &str) -> Result<()> {
         ("GET /admin/users?a", "A: b", "|x-forwarded-uri: /admin/users?a|"),
         ("GET /admin", "Cookie: session=1|X-User: forged", "|x-user: ann|"),
         ("GET /admin", "Cookie: session=1", "\r\nset-cookie: session=renewed"),
+        ("GET /session", "Cookie: session=1|X.Id.Token: forged", "|x-email: ann@example.com|"),
+        ("GET /session", with_own_token.as_str(), "error=\"invalid_token\""),
         ("GET /filter", "A: b", "http/1.1 401"),
         ("GET /api", "X-Token: a.b.c", "http/1.1 401"),
         ("GET /api", in_header.as_str(), "|x-email: ann@example.com|"),
@@ -152,7 +174,8 @@ async fn check_requests(http: SocketAddr, token: &str) -> Result<()> {
 pub(super) async fn check_policies_of_routes(cluster: &LabCluster, gateway: &LocalIngress) -> Result<()> {
     let (server, key, mut tasks) =
         (gateway.socket(SERVER_PORT), TestKey::generate("ES256", "a"), JoinSet::new());
-    tasks.spawn(serve(TcpListener::bind(server).await?));
+    let token = key.sign(&json!({"iss": "login", "email": "ann@example.com", "exp": 4_102_444_800_u64}));
+    tasks.spawn(serve(TcpListener::bind(server).await?, token.clone()));
     let manifests = MANIFESTS
         .replace("$HTTP_PORT", &HTTP_PORT.to_string())
         .replace("$SERVER_PORT", &SERVER_PORT.to_string())
@@ -161,7 +184,6 @@ pub(super) async fn check_policies_of_routes(cluster: &LabCluster, gateway: &Loc
     cluster.remove("AccessPolicy")?;
     cluster.remove("TrafficPolicy")?;
     cluster.apply("shop.public.gateway", &manifests)?;
-    let token = key.sign(&json!({"iss": "login", "email": "ann@example.com", "exp": 4_102_444_800_u64}));
     let are_decided = async || check_requests(gateway.socket(HTTP_PORT), &token).await.map(|()| true);
     wait::until_true("each request gets its response", WAIT_TIMEOUT, are_decided).await.map(drop)
 }

@@ -6,6 +6,8 @@ mod gateway_suite;
 pub(crate) mod guides;
 #[path = "routes/mesh_suite.rs"]
 mod mesh_suite;
+#[path = "routes/slow_load_balancer.rs"]
+mod slow_load_balancer;
 #[path = "routes/status.rs"]
 mod status;
 #[path = "routes/suite.rs"]

@@ -3,19 +3,30 @@
 import secrets
 
 import httpx
-from harness import Lab, Results
+from harness import Lab, Results, eventually
 from oidc_issuer import Issuer
 from protected_app import ProtectedApp, received
 
 EMAIL = "x-auth-request-email"
 GROUPS = "x-auth-request-groups"
+SUBJECT = "x-subject"
 FORGED = {EMAIL: "root@shop.test", GROUPS: "admins"}
 
 
-def session(client: httpx.Client) -> Results:
+def log_in(client: httpx.Client) -> httpx.Response:
     page = client.get("/orders?page=2", follow_redirects=True)
     for form in [{"prompt": "login", "login": "anna", "password": "any"}, {"prompt": "consent"}]:
         page = client.post(page.url, data=form, follow_redirects=True)
+    return page
+
+
+def subject(client: httpx.Client) -> object:
+    log_in(client)
+    return received(SUBJECT)(client.get("/", headers={SUBJECT: "root"}))
+
+
+def session(client: httpx.Client) -> Results:
+    page = log_in(client)
     forged = client.get("/", headers=FORGED)
     results = {
         "returns_to": page.url.raw_path.decode(),
@@ -38,7 +49,7 @@ def run(lab: Lab) -> Results:
         "oauth2-proxy", "--provider=oidc", f"--oidc-issuer-url={issuer.url}", f"--provider-ca-file={issuer.ca_file}",
         "--client-id=web", "--client-secret=secret", "--code-challenge-method=S256", "--email-domain=shop.test",
         f"--cookie-secret={secrets.token_hex(16)}", "--cookie-secure=false",
-        "--upstream=static://200", "--set-xauthrequest", "--skip-provider-button",
+        "--upstream=static://200", "--set-xauthrequest", "--set-authorization-header", "--skip-provider-button",
     ]  # fmt: skip
     proxy = lab.deploy(lambda pod: [*command, f"--http-address={pod.address}"], "other", pods=2)
     kind = "ServiceImport" if lab.is_ingress_run else "Service"
@@ -52,6 +63,13 @@ def run(lab: Lab) -> Results:
         "session": app.check(session),
         "own_paths_of_oauth2_proxy": [app.send(received(EMAIL), path, headers=FORGED) for path in ("/ping", "/ready", "/robots.txt")],
     }
+    with httpx.Client(verify=issuer.ssl_context) as client:
+        keys = client.get(client.get(f"{issuer.url}/.well-known/openid-configuration").json()["jwks_uri"]).text
+    token = {"issuer": issuer.url, "audiences": ["web"], "jwks": keys, "fromAuthorizer": True, "claimHeaders": {SUBJECT: "sub"}}
+    headers["responseHeaders"] = [EMAIL, GROUPS, "authorization"]
+    lab.mesh.apply_policy(app.rule(authorizer=authorizer | headers, token=token), {"ports": [proxy.port]})
+    eventually(lambda: app.check(subject) == ["anna"])
+    results["claim_of_the_authorizers_token"] = app.check(subject)
     for pod in proxy.pods:
         pod.process.kill()
     return results | {"authorizer_is_down": app.status()}

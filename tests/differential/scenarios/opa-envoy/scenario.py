@@ -10,6 +10,7 @@ from protected_app import ProtectedApp, received
 def check(lab: Lab, app: ProtectedApp, opa: Service, kind: str) -> Results:
     assert lab.mesh
     authorizer = {"kind": kind, "service": opa.name, "port": 80, "protocol": "GRPC", "responseHeaders": ["x-caller", "x-input", "x-role"]}
+    authorizer["clientHeaders"] = ["set-cookie"]
     lab.mesh.apply_policy(
         app.rule(paths=["/short-timeout"], authorizer=authorizer),
         app.rule(authorizer=authorizer | {"timeout": "10s"}),
@@ -24,6 +25,8 @@ def check(lab: Lab, app: ProtectedApp, opa: Service, kind: str) -> Results:
         "input": app.send(received("x-input"), "/orders/7?page=2", "PUT", headers={"host": "shop.test", "x-tenant": "blue"}),
         "forged_header": app.send(received("x-role"), "/orders", headers=forged),
         "unlisted_header": app.send(received("x-unlisted"), "/orders"),
+        "removed_header": app.send(received("x-api-key"), "/renew", headers={"x-api-key": "secret"}),
+        "cookie_for_the_client": app.send(lambda response: response.headers.get("set-cookie"), "/renew"),
         "uploaded": app.send(lambda response: response.json()["size"], "/orders", "POST", content=b"x" * 300_000),
         "refusal": app.send(lambda response: [response.status_code, response.headers.get("x-reason"), response.text], "/premium"),
         "boolean_decisions": [app.status("/public"), app.status("/admin")],

@@ -18,6 +18,14 @@ decision := {"allowed": true, "headers": headers} if {
 	}
 }
 
+decision := {
+	"allowed": true,
+	"request_headers_to_remove": ["x-api-key"],
+	"response_headers_to_add": {"set-cookie": "session=renewed"},
+} if {
+	request.path == "/renew"
+}
+
 decision := {"allowed": false, "http_status": 402, "headers": {"x-reason": "plan"}, "body": "upgrade your plan"} if {
 	request.path == "/premium"
 }

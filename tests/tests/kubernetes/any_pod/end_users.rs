@@ -1,4 +1,5 @@
-//! A deny and a token rule make an injected sidecar capture their port, without `mtls: Strict`.
+//! A deny and a token rule make an injected sidecar capture their port, without `mtls: Strict`. The policy also admits the
+//! cluster's own tokens, and asks an authorizer in the pod.
 
 use super::sidecars::LABEL;
 use super::wait_for_pod;
@@ -10,14 +11,28 @@ use sealane_tests::clusters::{Environment, ObjectKind};
 use serde_json::{Value, json};
 
 pub(crate) async fn deny_and_token_apply_to_plaintext_callers(environment: &Environment) -> Result<()> {
-    environment.apply("west", &policy("login", &[]).to_string()).await?;
+    let discovery =
+        environment.kubectl("west", &["get", "--raw", "/.well-known/openid-configuration"]).await?;
+    let issuer = serde_json::from_str::<Value>(&discovery)?["issuer"].take();
+    let in_pod = |port| json!({"kind": "Pod", "port": port, "protocol": "HTTP", "timeout": "4s"});
+    let more_rules = [
+        json!({"http": {"ports": [PORT], "token": {"issuer": issuer, "audiences": ["cart"], "clusterKeys": true}}}),
+        // The application answers every check with 200.
+        json!({"http": {"ports": [PORT], "paths": ["/checked"], "authorizer": in_pod(PORT)}}),
+        json!({"http": {"ports": [PORT], "paths": ["/unchecked"], "authorizer": in_pod(CLOSED_PORT)}}),
+    ];
+    environment.apply("west", &policy("login", &more_rules).to_string()).await?;
     wait_for_condition(environment, "Accepted").await?;
     environment.apply("west", &pod().to_string()).await?;
     // The readiness probe has no token.
     wait_for_pod(environment, "west", "login").await?;
     let address = ["get", "--namespace=shop", "pod/login", "--output=jsonpath={.status.podIP}"];
     let address = environment.kubectl("west", &address).await?;
-    for (path, token, status) in REQUESTS {
+    let own = environment
+        .kubectl("west", &["create", "token", "default", "--namespace=shop", "--audience=cart"])
+        .await?;
+    let more_requests = [("/cart", own.trim(), 200), ("/checked", "none", 200), ("/unchecked", "none", 503)];
+    for (path, token, status) in REQUESTS.into_iter().chain(more_requests) {
         let request = format!("-H 'authorization: Bearer {token}' http://{address}:{PORT}{path}");
         let script = format!("curl -s -m 5 -o /dev/null -w '%{{http_code}}' {request}");
         wait_for_output(environment, &script, &status.to_string()).await?;

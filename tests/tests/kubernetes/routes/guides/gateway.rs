@@ -24,7 +24,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 const DEPLOYMENT: &str = "deployment/sealane-ingress-public";
 const BACKEND: &str = "store";
 /// The chart could not create it, because the CRDs were installed later.
-pub(super) const CLASS: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: sealane}\n\
+pub(crate) const CLASS: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: sealane}\n\
                      spec: {controllerName: sealane.dev/ingress}\n";
 
 struct OutsideClient {
