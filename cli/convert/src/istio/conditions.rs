@@ -196,8 +196,18 @@ impl RuleReader<'_> {
             let is_listener =
                 |port: &u16| gateway.http_ports.contains(port) || gateway.tcp_ports.contains(port);
             let of_service = gateway.service_ports.iter().filter(|(target, _)| *target == port);
-            if let [listener] = Vec::from_iter(of_service.map(|(_, own)| *own).filter(is_listener))[..] {
-                return Some(listener);
+            match Vec::from_iter(of_service.map(|(_, own)| *own).filter(is_listener))[..] {
+                [listener] => return Some(listener),
+                [first, second, ..] => {
+                    field.fail(format!(
+                        "is the targetPort of both {first} and {second}: remove the gateway's Service from the input, and list these ports"
+                    ));
+                    return None;
+                }
+                [] if is_listener(&port) && !gateway.service_ports.is_empty() => {
+                    field.widens("is no targetPort of the gateway's Service, so it never matches in Istio; here it means the listener");
+                }
+                [] => {}
             }
             // By default, Istio's gateway pods listen on 8080 and 8443 for their Service's ports 80 and 443.
             let by_default = port.checked_sub(8000).filter(|_| gateway.service_ports.is_empty());

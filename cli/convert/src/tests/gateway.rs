@@ -114,12 +114,16 @@ fn a_port_of_the_gateways_pods_becomes_the_port_of_their_service() {
     let policy =
         "AuthorizationPolicy istio-system/p {selector: {matchLabels: {istio: ingressgateway}}, action: DENY,
         rules: [{to: [{operation: {ports: ['9090'], hosts: [api.example.com]}}]}]}";
-    let has_port_error = |objects: &[&str]| {
-        let findings = converted_with(objects, &options()).findings;
-        findings.iter().any(|finding| finding.reason.contains("is no port of the Gateway"))
+    let servers = format!("{HTTP}, {}", HTTP.replace("80", "81"));
+    let has_finding = |services: &[&str], text: &str| {
+        let findings =
+            converted_with(&[&[&*gateway(&servers), policy], services].concat(), &options()).findings;
+        findings.iter().any(|finding| finding.reason.contains(text))
     };
-    assert!(!has_port_error(&[&gateway(HTTP), service, policy]));
-    assert!(has_port_error(&[&gateway(HTTP), policy]));
+    assert!(has_finding(&[], "is no port of the Gateway"));
+    assert!(!has_finding(&[service], "is no port") && !has_finding(&[service], "targetPort"));
+    let shared = service.replace("9090}", "9090}, {port: 81, targetPort: 9090}");
+    assert!(has_finding(&[&shared], "is the targetPort of both 80 and 81"));
 }
 
 #[test]
