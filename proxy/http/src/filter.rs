@@ -52,6 +52,11 @@ pub trait RequestFields: RouteRequest {
     /// The name and the value of each header line, without pseudo-headers.
     fn fields(&self) -> Vec<(&[u8], &[u8])>;
 
+    /// Whether the request asks to switch to another protocol.
+    fn offers_upgrade(&self) -> bool {
+        self.header("upgrade").is_some()
+    }
+
     /// Whether an absolute target or an `:authority` takes precedence over a `Host` header, which may name another host.
     fn overrides_host_header(&self) -> bool {
         false

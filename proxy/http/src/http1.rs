@@ -13,6 +13,7 @@ mod to_http2;
 mod translated;
 mod upstreams;
 
+use crate::boxed_future::boxed_future;
 use crate::budget::{self, Purpose};
 use crate::codec::{BodyFraming, BodyScanner, RequestHead, ResponseHead, parse_request};
 use crate::dispatch::Dispatch;
@@ -164,7 +165,7 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
         let mut plan = LazyPlan::default();
         let after = match head {
             // Box the future, so that an idle connection does not keep its memory.
-            Ok(head) => Box::pin(connection.forward(head, filters(), &mut plan, &mut dispatch)).await,
+            Ok(head) => boxed_future(|| connection.forward(head, filters(), &mut plan, &mut dispatch)).await,
             Err(error) => AfterRequest::Reply(error),
         };
         let reply = match after {
@@ -377,8 +378,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         }
         let (mut run, mut has_client_closed) = (FilterRun::default(), false);
         poll_fn(move |cx| {
-            let action =
-                run.poll(filters, &RequestView::new(&self.buffer.bytes[..head.len]), plan, dispatch, cx);
+            let action = run.poll(filters, &RequestView::of(&self.buffer.bytes, head), plan, dispatch, cx);
             if dispatch.forwarded_peer().is_some_and(|peer| !self.buffer.try_transfer(peer)) {
                 return Poll::Ready(Err(AfterRequest::Reply(budget::exhausted())));
             }

@@ -24,6 +24,7 @@
 //! - `plan`, `mirror`, `mirror_task`: what a route does to one request; the copy that a mirror gets.
 //! - `compression`, `http1::buffered_body`: compress a response; give a request's body a declared length.
 //! - `limits`, `budget`: the adjustable limits; the memory for large heads and retry copies.
+//! - `boxed_future`: puts the future of a request on the heap without copying it.
 //! - `observer`: finds the requests and responses in relayed bytes, and changes nothing.
 //! - `identity_header`: replaces the header with the caller's identity, and removes those that only an authorizer may set.
 //!
@@ -32,6 +33,7 @@
 //! There is no default timeout. This does not hold for [`serve_edge`], which limits its clients and translates between versions.
 
 mod attempt;
+mod boxed_future;
 mod budget;
 mod client_pools;
 pub mod codec;

@@ -1,6 +1,7 @@
 //! The syntax that request and response heads share: lines, header names and header values.
 
 use std::mem::MaybeUninit;
+use std::sync::LazyLock;
 
 use httparse::Header;
 pub(crate) use sealane_route::validation::is_token_byte;
@@ -75,8 +76,12 @@ pub(super) fn is_framing_header(name: &[u8]) -> bool {
 
 /// Whether a header is valid, and is none of those that the codec reads.
 pub(crate) fn is_opaque_header(name: &[u8], value: &[u8]) -> bool {
+    // This runs for each forwarded header that a Gateway adds, and a table is several times faster.
+    static IS_TOKEN_BYTE: LazyLock<[bool; 256]> =
+        LazyLock::new(|| std::array::from_fn(|byte| u8::try_from(byte).is_ok_and(is_token_byte)));
+    let is_token_byte = &*IS_TOKEN_BYTE;
     !name.is_empty()
-        && name.iter().copied().all(is_token_byte)
+        && name.iter().all(|byte| is_token_byte[usize::from(*byte)])
         && KnownHeader::from_name(name).is_none()
         && !value.iter().any(u8::is_ascii_control)
 }

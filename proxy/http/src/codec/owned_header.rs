@@ -6,19 +6,27 @@ use super::upgrade::{HTTP2_SETTINGS, carries_requests, protocols};
 use super::{BodyScanner, ParseError, RequestHead};
 use http::{HeaderName, HeaderValue};
 
+fn fold(byte: &u8) -> u8 {
+    if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'_' }
+}
+
 /// Whether some server reads both names as one. CGI servers and PHP ignore case, and read punctuation as `_`.
+#[inline]
 pub fn is_same_name(one: &[u8], other: &[u8]) -> bool {
-    let fold = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'_' };
-    one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
+    one.len() == other.len()
+        && one.iter().zip(other).all(|(one, other)| one == other || fold(one) == fold(other))
 }
 
 /// Like [`is_same_name`], but a `pattern` that ends in `-*` matches every name with that prefix.
+#[inline]
 pub fn matches_name(name: &[u8], pattern: &[u8]) -> bool {
-    if !pattern.ends_with(b"-*") {
-        return is_same_name(name, pattern);
+    match pattern {
+        [.., b'-', b'*'] => {
+            let prefix = &pattern[..pattern.len() - 1];
+            name.get(..prefix.len()).is_some_and(|start| is_same_name(start, prefix))
+        }
+        _ => is_same_name(name, pattern),
     }
-    let prefix = &pattern[..pattern.len() - 1];
-    name.get(..prefix.len()).is_some_and(|start| is_same_name(start, prefix))
 }
 
 /// Replaces the header `name` in the head at the start of `buffer`, and updates the head's length. Also removes the name from
@@ -41,15 +49,15 @@ pub(crate) fn append_headers<'a>(
     request: &mut RequestHead,
     headers: impl IntoIterator<Item = (&'a str, &'a [u8])>,
 ) {
-    let line_ending: &[u8] = if buffer[..request.len].ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
-    let before = buffer.len();
+    let (is_crlf, before) = (buffer[..request.len].ends_with(b"\r\n"), buffer.len());
     for (name, value) in headers {
-        for part in [name.as_bytes(), b": ", value, line_ending] {
-            buffer.extend_from_slice(part);
-        }
+        buffer.extend_from_slice(name.as_bytes());
+        buffer.extend_from_slice(b": ");
+        buffer.extend_from_slice(value);
+        if is_crlf { buffer.extend_from_slice(b"\r\n") } else { buffer.push(b'\n') }
     }
     let added = buffer.len() - before;
-    buffer[request.len - line_ending.len()..].rotate_right(added);
+    buffer[request.len - 1 - usize::from(is_crlf)..].rotate_right(added);
     request.len += added;
 }
 
@@ -81,8 +89,14 @@ pub(crate) fn remove_headers(buffer: &mut Vec<u8>, request: &mut RequestHead, na
 /// What is removed from one head.
 struct Removal<'a> {
     names: &'a [HeaderName],
+    /// A bit for the first letter of each name. It rules out most lines with one comparison.
+    initials: u128,
     removes_some_upgrade: bool,
     removes_all_upgrades: bool,
+}
+
+fn initial_bit(text: &[u8]) -> u128 {
+    text.first().map_or(0, |byte| 1 << fold(byte))
 }
 
 impl<'a> Removal<'a> {
@@ -90,6 +104,7 @@ impl<'a> Removal<'a> {
         let removes_some_upgrade = offers_upgrade && protocols(bytes).any(carries_requests);
         Removal {
             names,
+            initials: names.iter().fold(0, |bits, name| bits | initial_bit(name.as_ref())),
             removes_some_upgrade,
             removes_all_upgrades: removes_some_upgrade && protocols(bytes).all(carries_requests),
         }
@@ -103,7 +118,14 @@ impl<'a> Removal<'a> {
 
     /// The bytes that replace a header line; `None` if it stays.
     fn rewrite(&self, line: &[u8]) -> Option<Vec<u8>> {
-        let (name, value) = head::split_header(line)?;
+        let has_name = |name: &[u8]| {
+            line.get(name.len()) == Some(&b':') && line[..name.len()].eq_ignore_ascii_case(name)
+        };
+        let may_change = self.initials & initial_bit(line) != 0
+            || self.removes_some_upgrade
+            || has_name(b"connection")
+            || has_name(b"upgrade");
+        let (name, value) = may_change.then(|| head::split_header(line))??;
         match KnownHeader::from_name(name) {
             _ if self.removes_header(name) => Some(Vec::new()),
             Some(KnownHeader::Connection) => {

@@ -19,6 +19,8 @@ const ADDED_HEADER_BYTES: usize = 128;
 pub(crate) struct RequestView<'a> {
     bytes: &'a [u8],
     parts: OnceCell<RequestParts<'a>>,
+    /// The parser's result, which saves a search of the head.
+    offers_upgrade: Option<bool>,
 }
 
 struct RequestParts<'a> {
@@ -33,7 +35,12 @@ struct RequestParts<'a> {
 
 impl<'a> RequestView<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        RequestView { bytes, parts: OnceCell::new() }
+        RequestView { bytes, parts: OnceCell::new(), offers_upgrade: None }
+    }
+
+    /// The view of the parsed head at the start of `buffer`.
+    pub(super) fn of(buffer: &'a [u8], head: &RequestHead) -> Self {
+        RequestView { offers_upgrade: Some(head.offers_upgrade), ..Self::new(&buffer[..head.len]) }
     }
 
     fn parts(&self) -> &RequestParts<'a> {
@@ -154,6 +161,10 @@ impl RouteRequest for RequestView<'_> {
 impl RequestFields for RequestView<'_> {
     fn protocol(&self) -> &[u8] {
         self.parts().version.trim_ascii()
+    }
+
+    fn offers_upgrade(&self) -> bool {
+        self.offers_upgrade.unwrap_or_else(|| self.header("upgrade").is_some())
     }
 
     fn overrides_host_header(&self) -> bool {

@@ -11,6 +11,7 @@ use super::go_away::GoAwayReason;
 use super::grpc_retry;
 use super::reachability::has_channel_state;
 use crate::attempt::is_cancellation;
+use crate::boxed_future::boxed_future;
 use crate::budget::{self, Purpose, Reservation};
 use crate::client_pools::{PendingCheckout, head_size};
 use crate::codec::ParseError;
@@ -134,13 +135,14 @@ pub(super) fn forward<'a, D: Dispatch>(
         // Routes and access rules see the method that the backend gets.
         *exchange.head.method_mut() = Method::GET;
     }
-    async move {
+    // `FuturesUnordered` would copy an unboxed future three times.
+    boxed_future(|| async move {
         let end = exchange.run().await;
         if end == ExchangeEnd::Answered && exchange.must_linger() {
             let lingering = Box::pin(exchange.linger());
             lingering.await;
         }
-    }
+    })
 }
 
 fn request_error(error: BodyError) -> ExchangeError {
@@ -207,7 +209,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             if self.dispatch.selector().upstream_protocol() == UpstreamProtocol::Http1
                 || is_websocket(&self.head)
             {
-                let forwarded = Box::pin(self.forward_to_http1(PoolClient::sharing(id))).await;
+                let forwarded = boxed_future(|| self.forward_to_http1(PoolClient::sharing(id))).await;
                 return forwarded.map_or_else(|error| self.fail(error), |()| ExchangeEnd::Answered);
             }
             if let Err(error) = self.apply_edge_limits() {

@@ -90,19 +90,17 @@ impl<R: RouteRequest> SanitizedRequest<'_, R> {
 
     /// A trusted proxy's own values for the host, the port and the real IP stay.
     fn added_headers(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
-        let owned = [
+        let all = [
             (FORWARDED_FOR, self.origin.forwarded_for.as_bytes()),
             (FORWARDED_PROTO, self.origin.scheme().as_bytes()),
-        ];
-        let others = [
             (FORWARDED_HOST, self.normalized.authority()),
             (FORWARDED_PORT, self.requested_port()),
             (REAL_IP, self.origin.real_ip().as_bytes()),
         ];
-        let is_missing = |name| !self.is_from_proxy || self.normalized.header(name).is_none();
-        owned
-            .into_iter()
-            .chain(others.into_iter().filter(move |(name, value)| !value.is_empty() && is_missing(name)))
+        let is_kept = |name: &str| {
+            self.is_from_proxy && !OWNED_HEADERS.contains(&name) && self.normalized.header(name).is_some()
+        };
+        all.into_iter().filter(move |(name, value)| !value.is_empty() && !is_kept(name))
     }
 }
 
@@ -150,6 +148,10 @@ impl<R: RouteRequest> RouteRequest for SanitizedRequest<'_, R> {
 impl<R: RouteRequest> RequestFields for SanitizedRequest<'_, R> {
     fn protocol(&self) -> &[u8] {
         self.head.protocol()
+    }
+
+    fn offers_upgrade(&self) -> bool {
+        self.head.offers_upgrade()
     }
 
     fn fields(&self) -> Vec<(&[u8], &[u8])> {

@@ -109,9 +109,7 @@ impl<'r, 'd> RequestFilter<RoutedRequest<'r, 'd>> for PolicyFilter<'_> {
                 // The edits of policies follow these, and so can replace them.
                 routed.outbound.protected_headers = routed.sanitized.write_edits(context.plan.edit()).into();
                 // An upgrade always gets a check, because a later policy must be able to end it.
-                if self.connection.access.is_unrestricted(routed.snapshot)
-                    && request.header("upgrade").is_none()
-                {
+                if self.connection.access.is_unrestricted(routed.snapshot) && !context.head.offers_upgrade() {
                     return Poll::Ready(FilterAction::Continue);
                 }
                 let check = Box::new(self.begin(request, routed, context.plan));
