@@ -23,7 +23,7 @@ spec:
     spec:
       serviceAccountName: sealane-agent
       automountServiceAccountToken: true
-      priorityClassName: {{ .Values.agent.priorityClassName | default (ternary "sealane-cluster" "" .Values.priorityClass.create) | quote }}
+      priorityClassName: {{ include "sealane.priorityClass" . | quote }}
       # The agent serves during the shutdown delay, then exits within 8 s.
       terminationGracePeriodSeconds: {{ add .Values.agent.lingerSeconds 10 }}
       securityContext: {{- include "sealane.podSecurity" . | nindent 8 }}
@@ -207,7 +207,7 @@ spec:
         - name: state
           emptyDir: {}
         {{- end }}
-      nodeSelector: {{- merge dict (.Values.agent.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
+      nodeSelector: {{- include "sealane.nodeSelector" .Values.agent | nindent 8 }}
       {{- with .Values.agent.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

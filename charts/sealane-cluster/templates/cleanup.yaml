@@ -112,7 +112,7 @@ spec:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 256Mi}
           securityContext: {{- include "sealane.containerSecurity" . | nindent 12 }}
-      nodeSelector: {{- merge dict (.Values.agent.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
+      nodeSelector: {{- include "sealane.nodeSelector" .Values.agent | nindent 8 }}
       {{- with .Values.agent.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

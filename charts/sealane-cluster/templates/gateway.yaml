@@ -39,7 +39,7 @@ spec:
     spec:
       serviceAccountName: sealane-gateway
       automountServiceAccountToken: false
-      priorityClassName: {{ .Values.agent.priorityClassName | default (ternary "sealane-cluster" "" .Values.priorityClass.create) | quote }}
+      priorityClassName: {{ include "sealane.priorityClass" . | quote }}
       # A terminating gateway accepts connections during the shutdown delay, drains them, and exits soon after.
       terminationGracePeriodSeconds: {{ add $linger .Values.gateway.drainSeconds 5 }}
       securityContext: {{- include "sealane.podSecurity" . | nindent 8 }}
@@ -132,7 +132,7 @@ spec:
         {{- end }}
         - name: tmp
           emptyDir: {sizeLimit: 16Mi}
-      nodeSelector: {{- merge dict (.Values.gateway.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 8 }}
+      nodeSelector: {{- include "sealane.nodeSelector" .Values.gateway | nindent 8 }}
       {{- with .Values.gateway.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -21,9 +21,10 @@ true
 - --ingress-pull-secret={{ .name }}
 {{- end }}
 - --ingress-linger={{ max (dig "lingerSeconds" 30 .Values.ingress) .Values.gateway.lingerSeconds }}s
-{{- with .Values.agent.priorityClassName | default (ternary "sealane-cluster" "" .Values.priorityClass.create) }}
+{{- with include "sealane.priorityClass" . }}
 - --ingress-priority-class={{ . }}
 {{- end }}
+- {{ printf "--ingress-placement=%s" (include "sealane.gatewayPlacement" .) | quote }}
 {{- range $key, $value := dig "loadBalancer" "annotations" dict .Values.ingress }}
 - {{ printf "--ingress-load-balancer-annotation=%s=%s" $key $value | quote }}
 {{- end }}

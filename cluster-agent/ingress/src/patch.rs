@@ -80,6 +80,12 @@ impl WorkloadPatch {
         spec["ports"] = ports;
     }
 
+    /// Whether the patch has this field of a pod's `spec`.
+    #[must_use]
+    pub fn sets_pod_field(&self, name: &str) -> bool {
+        self.pod.contains_key(name)
+    }
+
     /// Patches the `spec` of a pod.
     pub fn apply_to_pod(&self, spec: &mut Value) {
         merge(spec, &json!(self.pod));

@@ -9,7 +9,7 @@ use sealane_agent_identity::workload::audience;
 use sealane_core::name::TrustDomain;
 use sealane_core::net::ports::SIDECAR_ADMIN_PORT;
 use sealane_core::time::parse_duration;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 /// How long a stopping proxy lets open requests and connections finish.
@@ -36,6 +36,10 @@ pub struct IngressPodArgs {
     /// The PriorityClass of the Gateways' pods.
     #[arg(long = "ingress-priority-class", value_name = "NAME", requires = "ingress_image")]
     pub priority_class: Option<String>,
+    /// The `nodeSelector`, `tolerations` and `affinity` of the Gateways' pods, as a JSON object. A Gateway that sets one of these
+    /// fields gets none of them.
+    #[arg(long = "ingress-placement", value_name = "JSON", value_parser = parse_placement)]
+    pub placement: Option<Map<String, Value>>,
     /// An annotation of each new load balancer of a Gateway. Repeat the option for several annotations.
     #[arg(long = "ingress-load-balancer-annotation", value_name = "KEY=VALUE", value_parser = parse_annotation)]
     pub load_balancer_annotations: Vec<(String, String)>,
@@ -47,6 +51,10 @@ pub struct IngressPodArgs {
 fn parse_annotation(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
+}
+
+fn parse_placement(text: &str) -> Result<Map<String, Value>, serde_json::Error> {
+    serde_json::from_str(text)
 }
 
 impl IngressPodArgs {

@@ -98,7 +98,9 @@ pub(super) fn start_ingress_reconciler(agent: &Agent, handles: &Handles, client:
         annotations: pods.load_balancer_annotations.iter().cloned().collect(),
         class: pods.load_balancer_class.clone(),
     };
-    let defaults = WorkloadDefaults { pod_spec, load_balancer_delay: pods.shutdown_delay, load_balancer };
+    let placement = pods.placement.clone().unwrap_or_default();
+    let defaults =
+        WorkloadDefaults { pod_spec, placement, load_balancer_delay: pods.shutdown_delay, load_balancer };
     let inputs = IngressSinkInputs { state: handles.config.ingress.clone(), namespaces, defaults };
     let leadership = handles.election.leadership.clone();
     agent.spawn_writer(run_ingress_reconciler(client.clone(), inputs, leadership, agent.stop.clone()));

@@ -5,10 +5,11 @@
 
 use super::objects::LOAD_BALANCER;
 use kube::api::ObjectMeta;
+use sealane_agent_ingress::patch::WorkloadPatch;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_core::labels::MANAGER_NAME;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,12 +22,16 @@ const SUPERSEDING_ANNOTATION: (&str, &str) = (
 );
 /// The defaults of a pod that an edit of the Deployment replaces.
 const EDITABLE_POD_FIELDS: [&str; 2] = ["nodeSelector", "priorityClassName"];
+/// These fields only make sense together, so a Gateway has either the default ones or its own.
+const PLACEMENT_FIELDS: [&str; 3] = ["affinity", "nodeSelector", "tolerations"];
 
 /// What the objects of all Gateways share.
 #[derive(Debug, Clone, Default)]
 pub struct WorkloadDefaults {
     /// The pod spec. Its first container is the proxy.
     pub pod_spec: Value,
+    /// The placement of the east-west gateways, as fields of a pod spec.
+    pub placement: Map<String, Value>,
     /// How long a load balancer may take to notice a new pod, or a stopping one.
     pub load_balancer_delay: Duration,
     /// The settings of new load balancers.
@@ -43,8 +48,8 @@ pub struct LoadBalancerDefaults {
 }
 
 impl WorkloadDefaults {
-    /// The pod spec, without the defaults that somebody else has set in the Deployment.
-    pub(super) fn pod_spec(&self, deployment: &ObjectMeta) -> Value {
+    /// The pod spec, without the defaults that somebody else has set in the Deployment or in the patch.
+    pub(super) fn pod_spec(&self, deployment: &ObjectMeta, patch: &WorkloadPatch) -> Value {
         let entries = deployment.managed_fields.iter().flatten();
         let edits = entries.filter(|entry| entry.manager.as_deref() != Some(MANAGER_NAME));
         let edits =
@@ -53,6 +58,11 @@ impl WorkloadDefaults {
         let mut spec = self.pod_spec.clone();
         if let Some(fields) = spec.as_object_mut() {
             fields.retain(|name, _| !EDITABLE_POD_FIELDS.contains(&name.as_str()) || !is_edited(name));
+            if !PLACEMENT_FIELDS.iter().any(|name| is_edited(name) || patch.sets_pod_field(name)) {
+                let placement =
+                    self.placement.iter().filter(|(name, _)| PLACEMENT_FIELDS.contains(&name.as_str()));
+                fields.extend(placement.map(|(name, value)| (name.clone(), value.clone())));
+            }
         }
         spec
     }

@@ -155,7 +155,7 @@ impl WorkloadSpec {
 
     fn deployment_spec(&self, defaults: &WorkloadDefaults, live: &LenientObject) -> Value {
         let (infrastructure, selector) = (&self.infrastructure, self.selector());
-        let (mut pod, live) = (defaults.pod_spec(&live.metadata), &live.data);
+        let (mut pod, live) = (defaults.pod_spec(&live.metadata, &infrastructure.patch), &live.data);
         let mut metadata = self.metadata(&infrastructure.annotations);
         metadata["labels"][MESH_LABEL] = json!("disabled");
         let spread = |key: &str| json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector});

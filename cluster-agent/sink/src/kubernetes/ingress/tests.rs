@@ -17,6 +17,10 @@ fn workload(infrastructure: Infrastructure) -> WorkloadSpec {
 fn defaults(scheme: &str) -> WorkloadDefaults {
     WorkloadDefaults {
         pod_spec: json!({"containers": [{"args": []}], "nodeSelector": {"kubernetes.io/os": "linux"}}),
+        placement: from_value(
+            json!({"nodeSelector": {"role": "gateway"}, "tolerations": [{"key": "gateway"}]}),
+        )
+        .unwrap(),
         load_balancer_delay: Duration::from_secs(30),
         load_balancer: from_value(json!({"annotations": {SCHEME: scheme}, "class": scheme})).unwrap(),
     }
@@ -142,7 +146,10 @@ fn patch_changes_ports_and_placement() {
         deployment["template"]["spec"]["nodeSelector"],
         json!({"kubernetes.io/os": "linux", "pool": "edge"})
     );
+    assert_eq!(deployment["template"]["spec"].get("tolerations"), None);
     assert_eq!(deployment["minReadySeconds"], 30);
+    let pod = &object(WorkloadKind::Deployment, Infrastructure::default())["spec"]["template"]["spec"];
+    assert_eq!([&pod["nodeSelector"]["role"], &pod["tolerations"][0]["key"]], ["gateway"; 2]);
 }
 
 #[test]
