@@ -36,6 +36,7 @@ pub use backend_tls::MAX_ANCESTORS;
 pub use features::SUPPORTED_FEATURES;
 pub use gateway::workload_name;
 pub use objects::{IngressObject, IngressObjects};
+pub use parameters::PARAMETERS_KEY;
 pub use reason::{CONDITION_TYPES, Reason};
 pub use translator::Translator;
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The key in the ConfigMap.
-pub(crate) const PARAMETERS_KEY: &str = "parameters.yaml";
+pub const PARAMETERS_KEY: &str = "parameters.yaml";
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -75,6 +75,9 @@ pub fn access_statuses(
         }
         check_keys(&mut status, policy, key_sets);
         if let Some(access) = &policy.access {
+            if let Some((route, gateways)) = policy.target.route(key).zip(gateways) {
+                authorizer::check_grants(&mut status, (&route, access), index, gateways);
+            }
             check_authorizers(&mut status, access, index, config);
         }
         if status.has_report_for(ConditionType::ResolvedRefs) {

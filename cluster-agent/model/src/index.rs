@@ -413,6 +413,9 @@ impl ClusterIndex {
         for service in self.services_named_by(&key).iter().chain(&named_before) {
             self.routing.set_ingress_backend(service, self.ingress.is_backend(service));
         }
+        if let IndexedObjectKey::Route(route) = &key {
+            self.routing.resolve_route_targets(route, &self.ingress.routes);
+        }
         if matches!(key, IndexedObjectKey::Ingress(IngressKind::Gateway | IngressKind::GatewayClass, _)) {
             self.routing.set_gateways(self.ingress.objects.own_gateways());
         }

@@ -89,12 +89,12 @@ impl ProtectedMatch {
             (None, PathMatch::Grpc { service: None, .. }) => false,
             (None, PathMatch::Value(ValueMatch::Regex(pattern))) => {
                 let reading = path.tolerant_reading();
-                [request.path(), &reading, &[&reading[..], b"/"].concat()]
+                [request.path(), reading, &[reading, b"/"].concat()]
                     .iter()
                     .any(|path| pattern.may_match_in_any_case(path))
             }
             (None, expression) => {
-                expression.matches(request.path()) || expression.matches(&path.tolerant_reading())
+                expression.matches(request.path()) || expression.matches(path.tolerant_reading())
             }
         };
         may_be_path
@@ -141,8 +141,8 @@ impl ProtectedRules {
         // Rules below the winner count too if it may have won by accident: `.*\.css` matches `/admin;.css`.
         let is_certain = match &found.matched.path {
             PathMatch::Value(ValueMatch::Regex(pattern)) => {
-                pattern.may_match_in_any_case(&path.tolerant_reading())
-                    || !request.path().iter().any(|byte| b";%".contains(byte))
+                !request.path().iter().any(|byte| b";%".contains(byte))
+                    || pattern.may_match_in_any_case(path.tolerant_reading())
             }
             PathMatch::Grpc { .. } => is_grpc(request),
             _ => true,

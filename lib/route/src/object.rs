@@ -15,7 +15,7 @@ use crate::kind::ObjectKind;
 use crate::limits::MAX_RULES_PER_ROUTE;
 use crate::policy::TrafficPolicySpec;
 use crate::table::Rule;
-use crate::validation::{SpecError, ensure, without_value};
+use crate::validation::{SpecError, ensure, without_rust_types, without_value};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::time::Millis;
 use serde::Deserialize;
@@ -72,7 +72,7 @@ pub fn read<T: DeserializeOwned>(value: &Value, field: &str) -> Result<T, SpecEr
         } else {
             format!("{field}.{}", error.path())
         };
-        let reason = error.into_inner().to_string();
+        let reason = without_rust_types(error.into_inner().to_string());
         let is_secret = [".headers", ".queryParams", "HeaderModifier"].iter().any(|part| path.contains(part));
         match path.split_once(':') {
             _ if !is_secret => SpecError::new(path, reason),
@@ -214,7 +214,11 @@ fn parent(written: &Value, field: &str, key: &ObjectKey) -> Result<ParentRef, Sp
         "must be in the policy's own namespace",
     )?;
     let group = raw.group.as_deref().unwrap_or(if is_policy { "" } else { GATEWAY_GROUP });
-    let target = target(group, raw.kind.as_deref().unwrap_or_default(), namespace, &raw.name);
+    let kind = raw.kind.as_deref().unwrap_or_default();
+    let kinds =
+        format!("the kind {kind:?} is none of Service, ServiceImport, Gateway, HTTPRoute and GRPCRoute");
+    ensure(is_mesh_parent(written), field, kinds)?;
+    let target = target(group, kind, namespace, &raw.name);
     let target = target.map_err(|reason| SpecError::new(field, reason))?;
     Ok(ParentRef { target, port: raw.port, section_name: raw.section_name, written: written.clone() })
 }
@@ -374,7 +378,7 @@ fn parse_route(
         "spec.rules",
         format!("may have at most {MAX_RULES_PER_ROUTE} rules"),
     )?;
-    let mut rules = Vec::new();
+    let (mut rules, mut invalid) = (Vec::new(), Vec::new());
     for (index, rule) in written.iter().enumerate() {
         match rules::parse(rule, index, key) {
             Ok(rule) if key.kind == ObjectKind::TlsRoute => {
@@ -382,11 +386,12 @@ fn parse_route(
             }
             Ok(rule) => rules.push(rule),
             Err(error) if error.is_incompatible => return Err(error),
-            Err(error) => {
-                rules.extend(rules::closed_remainder(rule, index, key, &error));
-                dropped.push(error);
-            }
+            Err(error) => invalid.push(((index, rule), error)),
         }
+    }
+    for (rule, error) in invalid {
+        rules::fail_closed(&mut rules, rule, key, &error);
+        dropped.push(error);
     }
     match (rules.is_empty(), dropped.is_empty()) {
         (true, true) => Err(SpecError::new("spec.rules", "must have at least one rule")),

@@ -94,17 +94,19 @@ impl Compression {
         )
     }
 
-    /// The first of the codings that an `Accept-Encoding` names with a weight above 0.
+    /// The coding with the highest weight in an `Accept-Encoding`, and of several the first in `algorithms`.
     #[must_use]
     pub fn negotiate(&self, accept_encoding: &[u8]) -> Option<ContentCoding> {
         let accepted = str::from_utf8(accept_encoding).ok()?.split(',').filter_map(|entry| {
             let (name, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
             let weight: f32 = weight.trim().get(2..)?.parse().ok()?;
-            (weight > 0.0).then(|| name.trim())
+            Some((name.trim(), weight))
         });
-        let is_accepted =
-            |coding: &ContentCoding| accepted.clone().any(|name| name.eq_ignore_ascii_case(coding.as_str()));
-        self.algorithms.iter().copied().find(is_accepted)
+        let listed = |name: &str| accepted.clone().find(|(own, _)| own.eq_ignore_ascii_case(name));
+        let weight = |name| listed(name).or_else(|| listed("*")).map_or(0.0, |(_, weight)| weight);
+        let weighted = self.algorithms.iter().rev().map(|coding| (*coding, weight(coding.as_str())));
+        let (coding, highest) = weighted.max_by(|one, other| one.1.total_cmp(&other.1))?;
+        (highest > 0.0 && highest >= weight("identity")).then_some(coding)
     }
 
     /// Whether responses with this `Content-Type` are compressed.
@@ -124,12 +126,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_own_coding_that_the_client_accepts_wins() {
+    fn the_weights_of_the_client_decide_and_then_the_own_order() {
         for (accepted, expected) in [
             ("gzip, deflate, br, zstd", Some(ContentCoding::Zstd)),
             ("GZIP;q=0.5, zstd;q=0", Some(ContentCoding::Gzip)),
             ("gzip; q=0.0", None),
-            ("identity, *", None),
+            ("zstd;q=0.1, gzip", Some(ContentCoding::Gzip)),
+            ("zstd;q=0, *", Some(ContentCoding::Gzip)),
+            ("identity, gzip;q=0.5", None),
+            ("br", None),
         ] {
             assert_eq!(Compression::default().negotiate(accepted.as_bytes()), expected, "{accepted}");
         }

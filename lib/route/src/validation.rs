@@ -43,6 +43,22 @@ pub fn without_value(reason: String) -> String {
     }
 }
 
+/// Replaces the name of a Rust type at the end of serde's message with what the author of a manifest can write.
+pub(crate) fn without_rust_types(reason: String) -> String {
+    let Some((found, expected)) = reason.rsplit_once(", expected ") else { return reason };
+    let expected = match expected {
+        "u8" => "a whole number from 0 to 255",
+        "u16" => "a whole number from 0 to 65535",
+        "u32" => "a whole number from 0 to 4294967295",
+        "u64" | "usize" => "a whole number from 0",
+        "i32" | "i64" => "a whole number",
+        "f32" | "f64" => "a number",
+        _ if expected.starts_with("struct ") => "a map",
+        _ => return reason,
+    };
+    format!("{found}, expected {expected}")
+}
+
 /// Checks a method, or the name of a header or query parameter. The error omits the text, which may be a pasted secret.
 pub(crate) fn ensure_token(text: &str, field: &str) -> Result<(), SpecError> {
     ensure(is_token(text), field, "must be a name without spaces, colons or other separators")

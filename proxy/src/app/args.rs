@@ -185,7 +185,7 @@ pub struct Args {
     /// [default: all addresses].
     #[arg(long, value_name = "CIDR")]
     pub(crate) allow_from: Vec<Cidr>,
-    /// Require a PROXY protocol v2 header on connections from this address range (load balancers) to a gateway's --inbound.
+    /// Require a PROXY protocol header on connections from this address range (load balancers) to a gateway's --inbound.
     /// All limits apply to the client address in the header. Repeat the option for several ranges.
     #[arg(long, value_name = "CIDR")]
     pub(crate) proxy_protocol_from: Vec<Cidr>,

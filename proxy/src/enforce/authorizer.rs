@@ -10,6 +10,7 @@ use crate::authz::ext_authz::request::CheckRequest;
 use crate::outbound::http::authorizer::AuthorizerError;
 use futures::future::{BoxFuture, err};
 use http::StatusCode;
+use sealane_http::codec::is_same_name;
 use sealane_http::{
     AuthorizerRefusal, FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse,
     ProxyError, ProxyErrorKind, RequestFields, RequestFilter,
@@ -17,6 +18,7 @@ use sealane_http::{
 use sealane_route::access::{Authorizer, AuthorizerCall, DenialCause, PolicyMode};
 use sealane_route::matches::{RouteRequest, without_query_parameters};
 use sealane_trust::clock;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -41,7 +43,7 @@ impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
         &self,
         call: &AuthorizerCall,
         result: CheckResult,
-        request: &impl RouteRequest,
+        (request, head): (&impl RouteRequest, &dyn RequestFields),
         plan: &mut LazyPlan,
         access: &mut AccessOutcome,
     ) -> FilterAction {
@@ -58,7 +60,7 @@ impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
         let response = match result {
             Ok(CheckAnswer::Admit(admission)) => {
                 if is_enforced {
-                    plan_admission(&admission, request, plan);
+                    plan_admission(&admission, request, head, plan);
                     access.tokens.add_authorizer_headers(admission.request_headers);
                     access.admitted_by.push(Arc::clone(&call.authorizer));
                 }
@@ -91,7 +93,12 @@ impl<'a, E: Enforcer<'a>> AuthorizerFilter<'a, E> {
     }
 }
 
-fn plan_admission(admission: &Admission, request: &impl RouteRequest, plan: &mut LazyPlan) {
+fn plan_admission(
+    admission: &Admission,
+    request: &impl RouteRequest,
+    head: &dyn RequestFields,
+    plan: &mut LazyPlan,
+) {
     if *admission == Admission::default() {
         return;
     }
@@ -99,8 +106,11 @@ fn plan_admission(admission: &Admission, request: &impl RouteRequest, plan: &mut
         (admission, plan.edit());
     let add = |(name, value): &(String, Vec<u8>)| HeaderEdit::add(name.clone(), value.clone());
     let replaced = request_headers.iter().map(|(name, _)| name).chain(removed_headers);
-    plan.request_edits
-        .extend(replaced.flat_map(|name| [name.clone(), name.replace('-', "_")]).map(HeaderEdit::remove));
+    let is_replaced = |name: &&[u8]| replaced.clone().any(|own| is_same_name(name, own.as_bytes()));
+    let spellings = head.fields().into_iter().map(|(name, _)| name).filter(is_replaced);
+    let spellings = spellings.map(|name| String::from_utf8_lossy(name).to_ascii_lowercase());
+    let removed = BTreeSet::from_iter(spellings.chain(replaced.clone().cloned()));
+    plan.request_edits.extend(removed.into_iter().map(HeaderEdit::remove));
     plan.request_edits.extend(request_headers.iter().map(add));
     plan.response_edits.extend(client_headers.iter().map(add));
     if !removed_parameters.is_empty() {
@@ -147,7 +157,7 @@ impl<'a, E: Enforcer<'a>, D: AsMut<AccessOutcome>> RequestFilter<D> for Authoriz
             });
             let result = ready!(check.as_mut().poll(cx));
             self.check = None;
-            let action = self.apply(&call, result, context.request, context.plan, outcome);
+            let action = self.apply(&call, result, (context.request, context.head), context.plan, outcome);
             if matches!(action, FilterAction::Respond(_)) || call.mode == PolicyMode::Audit {
                 return Poll::Ready(action);
             }

@@ -34,7 +34,7 @@ impl LastRefusal {
             RejectReason::SourceNotAllowed => (&self.client, "the address is not in its --allow-from"),
             RejectReason::NoProxyHeader | RejectReason::InvalidProxyHeader => (
                 &self.client,
-                "the address is in its --proxy-protocol-from, but sends no valid PROXY protocol v2 header",
+                "the address is in its --proxy-protocol-from, but sends no valid PROXY protocol header",
             ),
             RejectReason::NotClientHello | RejectReason::UnexpectedProxyHeader => (
                 &self.client,

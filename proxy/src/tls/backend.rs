@@ -106,3 +106,41 @@ impl BackendTlsClient {
         Ok(Arc::new(config))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+    use rustls::client::danger::ServerCertVerifier;
+    use rustls::pki_types::{CertificateDer, UnixTime};
+
+    /// A certificate as `openssl req -x509` makes it.
+    fn self_signed_ca(last_year: i32) -> CertificateDer<'static> {
+        let mut params = CertificateParams::new(["app.test".to_owned()]).unwrap();
+        (params.is_ca, params.not_after) =
+            (IsCa::Ca(BasicConstraints::Unconstrained), date_time_ymd(last_year, 1, 1));
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
+    }
+
+    #[test]
+    fn a_backend_may_present_a_configured_root_within_its_lifetime_and_names() {
+        let [valid, expired, other] = [4000, 2020, 4000].map(self_signed_ca);
+        let roots = Arc::new(WebRoots::new(&[valid.clone(), expired.clone()]).unwrap());
+        let verifier = WebServerVerifier { roots, dns_names: Vec::new(), uris: Vec::new() };
+        for (leaf, name, expected) in [
+            (&valid, "app.test", true),
+            (&valid, "other.test", false),
+            (&expired, "app.test", false),
+            (&other, "app.test", false),
+        ] {
+            let result = verifier.verify_server_cert(
+                leaf,
+                &[],
+                &ServerName::try_from(name).unwrap(),
+                &[],
+                UnixTime::now(),
+            );
+            assert_eq!(result.is_ok(), expected, "{name}: {result:?}");
+        }
+    }
+}

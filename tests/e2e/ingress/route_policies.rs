@@ -73,8 +73,9 @@ spec:
   targetRef: {kind: HTTPRoute, name: site, sectionName: api}
   rules:
     - http:
-        token: {issuer: login, anyAudience: true, jwks: '$JWKS', claimHeaders: {x-email: email},
+        token: {issuer: login, anyAudience: true, jwks: '$JWKS', claimHeaders: {x-email: email}, payloadHeader: x-payload,
           from: [{header: x-token}, {cookie: token}, {queryParameter: token}]}
+    - deny: {http: {paths: ['/api/secret*', '*/env', '/api/{*}/keys']}}
     - deny: {http: {headers: [{name: user-agent, values: ['*bot*']}]}}
 ---
 apiVersion: sealane.dev/v1alpha1
@@ -151,6 +152,11 @@ async fn check_requests(http: SocketAddr, token: &str) -> Result<()> {
         ("GET /filter", "A: b", "http/1.1 401"),
         ("GET /api", "X-Token: a.b.c", "http/1.1 401"),
         ("GET /api", in_header.as_str(), "|x-email: ann@example.com|"),
+        ("GET /api", in_header.as_str(), "|x-payload: eyj"),
+        ("GET /api/secrets", in_header.as_str(), "http/1.1 403"),
+        ("GET /api/v1/env", in_header.as_str(), "http/1.1 403"),
+        ("GET /api/v1/keys", in_header.as_str(), "http/1.1 403"),
+        ("GET /api/v1/users", in_header.as_str(), "http/1.1 200"),
         ("GET /api", in_cookie.as_str(), "|x-email: ann@example.com|"),
         (in_query.as_str(), "A: b", "|x-email: ann@example.com|"),
         ("GET /api", of_bot.replace("User-Agent", "User_Agent").as_str(), "http/1.1 403"),

@@ -3,10 +3,11 @@
 use crate::index::ClusterIndex;
 use crate::policy_status::PolicyStatus;
 use crate::proxy_config::SharedProxyConfig;
+use sealane_agent_ingress::output::Translation;
 use sealane_core::diagnostics::report::{ConditionType, ReportEffect, ReportReason};
 use sealane_core::model::service::{Port, Protocol};
-use sealane_route::access::AuthorizerKind;
-use sealane_route::access::{AccessPolicy, Authorizer};
+use sealane_route::access::{AccessPolicy, Authorizer, AuthorizerKind};
+use sealane_route::object::ObjectKey;
 
 /// Why an authorizer cannot be asked.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
@@ -29,6 +30,32 @@ impl AuthorizerProblem {
             Self::PortNotFound(_) => ReportReason::PortNotFound,
             Self::NoEndpoints => ReportReason::NoEndpoints,
         }
+    }
+}
+
+/// Reports a policy for a route that admits nobody, because a Gateway of the route may not ask one of its authorizers.
+pub(super) fn check_grants(
+    status: &mut PolicyStatus,
+    (route, policy): (&ObjectKey, &AccessPolicy),
+    index: &ClusterIndex,
+    gateways: &Translation,
+) {
+    let parents = gateways.routes.get(route).into_iter().flat_map(|status| &status.parents);
+    let mut parents = parents.filter(|parent| parent.conditions[0].is_true);
+    if let Some(authorizer) =
+        parents.find_map(|parent| index.ungranted_authorizer(&parent.gateway, route, policy))
+    {
+        let service = &authorizer.service;
+        let message = format!(
+            "no ReferenceGrant in {} lets the {route} use the authorizer {service}",
+            service.namespace
+        );
+        status.report(
+            "spec.rules",
+            ReportReason::AuthorizerNotPermitted,
+            ReportEffect::AuthorizerRequestsRefused,
+            message,
+        );
     }
 }
 

@@ -21,6 +21,8 @@ pub struct RoutingObjects {
     refusing: SharedMap<Namespace, ()>,
     /// The Gateways of Sealane's classes, as `namespace/name`.
     gateways: Arc<BTreeSet<String>>,
+    /// The TrafficPolicies whose route or rule no Gateway has.
+    missing_targets: SharedMap<ObjectKey, ()>,
     /// The Services that an object names.
     services: SharedMap<ServiceKey, ServiceInfo>,
     /// For each of those Services, a counter that grows when its endpoints may have changed.
@@ -51,6 +53,7 @@ impl PartialEq for RoutingObjects {
             && is_same(&self.grants, &other.grants)
             && is_same(&self.refusing, &other.refusing)
             && self.gateways == other.gateways
+            && is_same(&self.missing_targets, &other.missing_targets)
             && is_same(&self.ingress_backends, &other.ingress_backends)
             && is_same(&self.services, &other.services)
             && is_same(&self.endpoint_versions, &other.endpoint_versions)
@@ -115,6 +118,37 @@ impl RoutingObjects {
 
     pub(crate) fn has_same_gateways(&self, other: &Self) -> bool {
         self.gateways == other.gateways
+    }
+
+    /// Whether a TrafficPolicy names a route or a rule that no Gateway has.
+    pub(crate) fn lacks_target(&self, policy: &ObjectKey) -> bool {
+        self.missing_targets.contains_key(policy)
+    }
+
+    /// Looks up the targets of the TrafficPolicies that depend on a changed route or policy. `routes` are those of Gateways.
+    pub(super) fn resolve_route_targets(
+        &mut self,
+        changed: &ObjectKey,
+        routes: &SharedMap<ObjectKey, IndexedRoute>,
+    ) {
+        let is_missing = |policy: &RoutingObject| {
+            policy.route_target.as_ref().is_some_and(|target| {
+                routes.get(&target.route).is_none_or(|route| !target.is_in(&route.object))
+            })
+        };
+        let policies = match changed.kind {
+            ObjectKind::TrafficPolicy => vec![changed.clone()],
+            _ => {
+                let of_route = self.traffic_policies(&changed.namespace).filter(|policy| {
+                    policy.route_target.as_ref().is_some_and(|target| target.route == *changed)
+                });
+                of_route.map(|policy| policy.meta.key.clone()).collect()
+            }
+        };
+        for key in policies {
+            let missing = self.objects.get(&key).filter(|policy| is_missing(policy)).map(|_| ());
+            shared_map::set(&mut self.missing_targets, &key, missing);
+        }
     }
 
     /// Adds, replaces or removes a route or a TrafficPolicy. `services` are all Services of the cluster.
@@ -231,7 +265,9 @@ impl RoutingObjects {
 
     /// The objects whose content or stored status differs from that in `old`.
     pub(crate) fn changed_objects<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
-        shared_map::changed(&old.objects, &self.objects).chain(shared_map::changed(&old.stored, &self.stored))
+        shared_map::changed(&old.objects, &self.objects)
+            .chain(shared_map::changed(&old.stored, &self.stored))
+            .chain(shared_map::changed(&old.missing_targets, &self.missing_targets))
     }
 
     /// The Services whose endpoints may differ from those at `old`.

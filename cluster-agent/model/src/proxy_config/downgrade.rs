@@ -168,13 +168,17 @@ fn mark_drained_candidates(delta: &mut ProxyDelta) {
 /// Edits the route tables that have one of these words. A proxy refuses a table with an unknown field, and with it the whole service.
 fn rewrite_tables(delta: &mut ProxyDelta, words: [&str; 2], edit: fn(&mut Value)) {
     for routing in delta.upserts.iter_mut().filter_map(|item| routing_of(item.kind.as_mut()?)) {
-        // This runs for each proxy. So most tables are not parsed, and the others only as JSON, which compiles no regular expression.
-        let text =
-            str::from_utf8(&routing.table).ok().filter(|text| words.iter().any(|word| text.contains(word)));
-        if let Some(mut table) = text.and_then(|text| serde_json::from_str::<Value>(text).ok()) {
-            edit(&mut table);
-            routing.table = table.to_string().into_bytes();
-        }
+        edit_json(&mut routing.table, &words, edit);
+    }
+}
+
+/// This runs for each proxy. So a text without any of the words is not parsed, and another one only as JSON, which compiles no
+/// regular expression.
+fn edit_json(bytes: &mut Vec<u8>, words: &[&str], edit: fn(&mut Value)) {
+    let text = str::from_utf8(bytes).ok().filter(|text| words.iter().any(|word| text.contains(word)));
+    if let Some(mut value) = text.and_then(|text| serde_json::from_str::<Value>(text).ok()) {
+        edit(&mut value);
+        *bytes = value.to_string().into_bytes();
     }
 }
 
@@ -213,14 +217,10 @@ fn remove_session_fields(table: &mut Value) {
 
 /// Removes what the proxy of a Gateway would refuse with its whole host or configuration. A rule that would lose a limit answers 500.
 fn downgrade_gateway(delta: &mut IngressDelta) {
-    let edit_json = |bytes: &mut Vec<u8>, edit: fn(&mut Value)| {
-        if let Ok(mut value) = serde_json::from_slice(bytes) {
-            edit(&mut value);
-            *bytes = value.to_string().into_bytes();
-        }
-    };
-    delta.gateway.iter_mut().for_each(|config| edit_json(config, remove_gateway_settings));
-    delta.virtual_hosts.iter_mut().for_each(|host| edit_json(host, remove_rule_policies));
+    delta.gateway.iter_mut().for_each(|config| edit_json(config, &["settings"], remove_gateway_settings));
+    for host in &mut delta.virtual_hosts {
+        edit_json(host, &["session_persistence", "policies"], remove_rule_policies);
+    }
 }
 
 fn remove_gateway_settings(config: &mut Value) {
@@ -228,6 +228,7 @@ fn remove_gateway_settings(config: &mut Value) {
     settings.retain(|name, _| {
         !["compression", "unlimitedSources", "proxyProtocolSources"].contains(&name.as_str())
     });
+    // With `proxyProtocol`, the older proxy then refuses these peers. If it did not trust them, their clients would escape deny rules.
     if let Some(Value::Array(proxies)) = settings.remove("forwardedHeaderSources")
         && let Some(Value::Array(trusted)) = settings.get_mut("trustedProxies")
     {

@@ -33,11 +33,12 @@ impl RoutingObjects {
     #[must_use]
     pub fn gateway_policy_condition(&self, object: &RoutingObject) -> Option<RouteCondition> {
         if let Some((target, _)) = object.rule_policy() {
-            let rule = target.rule.as_ref().map(|rule| format!("the rule {rule} of ")).unwrap_or_default();
-            return Some(RouteCondition::holds(
-                "Accepted",
-                format!("Applies to {rule}the {} at its Gateways, if that exists", target.route),
-            ));
+            return Some(match self.lacks_target(&object.meta.key) {
+                true => RouteReason::NoMatchingParent.rejected(format!("No Gateway has the {target}")),
+                false => {
+                    RouteCondition::holds("Accepted", format!("Applies to the {target} at its Gateways"))
+                }
+            });
         }
         let name = target_gateway(object).filter(|_| object.content.is_ok())?;
         let namespace = &object.meta.key.namespace;
@@ -97,5 +98,24 @@ mod tests {
         let limit =
             |gateway| index.gateway_rate_limit(&"shop".parse().unwrap(), gateway).map(|limit| limit.policy);
         assert_eq!(["public", "other"].map(limit), [Some("shop/b".to_owned()), None]);
+    }
+
+    #[test]
+    fn a_policy_for_a_rule_is_accepted_while_a_route_of_a_gateway_has_that_rule() {
+        let mut index = ClusterIndex::default();
+        let route = |rule: &str| json!({"parentRefs": [{"name": "public"}], "rules": [{"name": rule}]});
+        let policy = json!({"targetRef": {"kind": "HTTPRoute", "name": "site", "sectionName": "upload"}, "maxBodyBytes": 5});
+        for (kind, spec, expected) in [
+            (ObjectKind::TrafficPolicy, policy, "NoMatchingParent"),
+            (ObjectKind::HttpRoute, route("upload"), "Accepted"),
+            (ObjectKind::HttpRoute, route("uploads"), "NoMatchingParent"),
+        ] {
+            let metadata = from_value(json!({"namespace": "shop", "name": "site"})).unwrap();
+            let object = IndexedObject::of_route(kind, &metadata, &spec, None).unwrap().unwrap();
+            index.apply(IndexChange::Put(object));
+            let condition =
+                index.routing.all().find_map(|policy| index.routing.gateway_policy_condition(policy));
+            assert_eq!(condition.unwrap().reason, expected);
+        }
     }
 }

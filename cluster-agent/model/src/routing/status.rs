@@ -112,14 +112,10 @@ impl RouteStatuses {
             changed.extend(new.all().map(|object| object.meta.key.clone()));
         }
         let was_gateway_policy = |key: &ObjectKey| {
-            old.get(key)
-                .into_iter()
-                .chain(new.get(key))
-                .any(|object| target_gateway(object).is_some() || object.route_target.is_some())
+            old.get(key).into_iter().chain(new.get(key)).any(|object| target_gateway(object).is_some())
         };
         if !new.has_same_gateways(old) || changed.iter().any(was_gateway_policy) {
-            let policies =
-                new.all().filter(|object| target_gateway(object).is_some() || object.route_target.is_some());
+            let policies = new.all().filter(|object| target_gateway(object).is_some());
             changed.extend(policies.map(|object| object.meta.key.clone()));
         }
         for parent in shared_map::changed(&before.tables.parents, &self.tables.parents) {

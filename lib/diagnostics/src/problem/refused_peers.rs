@@ -80,8 +80,8 @@ fn problem(
             "check that the certificate in the listener's Secret has the host name, its intermediate certificates, and an issuer that the clients trust".to_owned(),
         ),
         PeerRefusalReason::MissingProxyHeader => (
-            "it trusts that address to send a PROXY protocol v2 header, but gets none",
-            format!("turn on the PROXY protocol v2 at the load balancer, or correct {proxy_protocol}"),
+            "it trusts that address to send a PROXY protocol header, but gets none",
+            format!("turn on the PROXY protocol at the load balancer, or correct {proxy_protocol}"),
         ),
         PeerRefusalReason::UnexpectedProxyHeader => (
             "they begin with a PROXY protocol header, which it does not expect from that address",

@@ -1,6 +1,5 @@
 //! The external authorizer of an access rule.
 
-use crate::object::{Target, TargetKind};
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use serde::{Deserialize, Serialize};
@@ -77,14 +76,6 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// The service as a route's backend.
-    #[must_use]
-    pub fn target(&self) -> Target {
-        let kind =
-            if self.kind == AuthorizerKind::ServiceImport { TargetKind::Import } else { TargetKind::Service };
-        Target { kind, service: self.service.clone() }
-    }
-
     /// The timeout of an authorizer that sets none.
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
     /// The longest timeout.

@@ -5,6 +5,7 @@
 
 use super::rule::matches_identity;
 use crate::matches::RouteRequest;
+use std::borrow::Cow;
 
 /// A condition on one header. In a value, `*` stands for any characters. An empty header counts as absent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -38,11 +39,14 @@ impl HeaderMatch {
         is_wanted: fn(&[String], &str) -> bool,
         is_excluded: fn(&[String], &str) -> bool,
     ) -> [bool; 2] {
-        [request.header(&self.name), request.header_in_any_spelling(&self.name)].map(|value| {
+        let holds = |value: &Option<Cow<'_, [u8]>>| {
             let value = String::from_utf8_lossy(value.as_deref().unwrap_or_default());
             (self.values.is_empty() || is_wanted(&self.values, &value))
                 && !is_excluded(&self.not_values, &value)
-        })
+        };
+        let (exact, any) = (request.header(&self.name), request.header_in_any_spelling(&self.name));
+        let result = holds(&exact);
+        [result, if any == exact { result } else { holds(&any) }]
     }
 
     /// Whether the condition holds, whichever line a server reads.

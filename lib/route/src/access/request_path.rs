@@ -3,6 +3,7 @@
 //! They decode it, remove `;` parameters, ignore case, take `\` for `/`, and resolve `..`, in any order.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::str::Utf8Chunk;
 
 /// A request's path, prepared for matching against any number of patterns.
@@ -14,6 +15,7 @@ pub struct RequestPath<'a> {
     pub(super) names: NameMask,
     /// Whether some reading has a `..` segment.
     pub(super) may_traverse: bool,
+    tolerant_reading: OnceCell<Vec<u8>>,
 }
 
 impl<'a> RequestPath<'a> {
@@ -22,7 +24,13 @@ impl<'a> RequestPath<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         let decoded = decode_fully(bytes);
         let may_traverse = segments(&decoded).any(is_parent_segment);
-        RequestPath { bytes: canonical_escapes(bytes), names: NameMask::of(&decoded), decoded, may_traverse }
+        RequestPath {
+            bytes: canonical_escapes(bytes),
+            names: NameMask::of(&decoded),
+            decoded,
+            may_traverse,
+            tolerant_reading: OnceCell::new(),
+        }
     }
 
     /// Whether some server finds a `..` segment in the path.
@@ -44,9 +52,11 @@ impl<'a> RequestPath<'a> {
 
     /// The path as the most tolerant server reads it: decoded, in lower case, and without parameters or empty segments.
     #[must_use]
-    pub fn tolerant_reading(&self) -> Vec<u8> {
-        let named = segments(&self.decoded).filter(|segment| has_name(segment));
-        named.flat_map(|segment| b"/".iter().copied().chain(name_bytes(segment))).collect()
+    pub fn tolerant_reading(&self) -> &[u8] {
+        self.tolerant_reading.get_or_init(|| {
+            let named = segments(&self.decoded).filter(|segment| has_name(segment));
+            named.flat_map(|segment| b"/".iter().copied().chain(name_bytes(segment))).collect()
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Parses Gateway API's filter `ExternalAuth` (GEP-1494) into an authorizer.
 
 use super::rules::{RawBackend, backend_ref};
-use super::{ObjectKey, TargetKind, read};
+use super::{ObjectKey, Target, TargetKind, read};
 use crate::access::{Authorizer, AuthorizerKind, AuthorizerProtocol, is_authorizer_header};
 use crate::validation::{SpecError, ensure};
 use serde::Deserialize;
@@ -89,4 +89,14 @@ pub(super) fn parse(filter: &Value, field: &str, key: &ObjectKey) -> Result<Auth
         }
     }
     Ok(authorizer)
+}
+
+impl Authorizer {
+    /// The service as a route's backend.
+    #[must_use]
+    pub fn target(&self) -> Target {
+        let kind =
+            if self.kind == AuthorizerKind::ServiceImport { TargetKind::Import } else { TargetKind::Service };
+        Target { kind, service: self.service.clone() }
+    }
 }

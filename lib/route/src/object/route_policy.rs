@@ -5,6 +5,7 @@ use crate::kind::ObjectKind;
 use crate::rule_policy::RulePolicy;
 use crate::validation::{SpecError, ensure};
 use serde_json::Value;
+use std::fmt;
 
 /// The fields that only a policy for a route has.
 pub(super) const ROUTE_FIELDS: [&str; 3] = ["maxBodyBytes", "bufferBodyBytes", "compression"];
@@ -18,7 +19,21 @@ pub struct RouteTarget {
     pub rule: Option<String>,
 }
 
+impl fmt::Display for RouteTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.rule.iter().try_for_each(|rule| write!(f, "rule {rule} of the "))?;
+        write!(f, "{}", self.route)
+    }
+}
+
 impl RouteTarget {
+    /// Whether the target is this route, or one of its valid rules.
+    #[must_use]
+    pub fn is_in(&self, route: &RoutingObject) -> bool {
+        self.route == route.meta.key
+            && (self.rule.is_none() || route.rules().iter().any(|rule| rule.name == self.rule))
+    }
+
     /// The route that the `targetRef` of this policy names; `None` for another kind of target.
     pub(super) fn of(reference: &Value, policy: &ObjectKey) -> Option<Self> {
         let kind = ObjectKind::parse(reference["kind"].as_str()?).filter(|kind| kind.is_http())?;

@@ -10,7 +10,7 @@ use crate::matches::{PathMatch, Pattern, RequestMatch, ValueMatch};
 use crate::table::{Retry, Rule, Timeouts, WeightedBackend};
 use crate::validation::{SpecError, ensure, ensure_token};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The highest weight that the standard allows.
 const MAX_WEIGHT: u32 = 1_000_000;
@@ -112,7 +112,7 @@ pub(super) fn parse(written: &Value, index: usize, key: &ObjectKey) -> Result<Ru
         ));
     }
     let parse_match = if key.kind == ObjectKind::GrpcRoute { grpc_match } else { http_match };
-    let written = if raw.matches.is_empty() { vec![serde_json::json!({})] } else { raw.matches };
+    let written = if raw.matches.is_empty() { vec![json!({})] } else { raw.matches };
     let matches =
         written.iter().enumerate().map(|(at, value)| parse_match(value, &format!("{field}.matches[{at}]")));
     let limit = format!("may have at most {MAX_BACKENDS} backends");
@@ -259,15 +259,74 @@ fn grpc_match(written: &Value, field: &str) -> Result<RequestMatch, SpecError> {
     })
 }
 
-/// What stays of an invalid rule with an `ExternalAuth` filter: it refuses its requests, which could otherwise match an open rule.
-pub(super) fn closed_remainder(
-    written: &Value,
-    index: usize,
+/// Which requests an invalid rule may have been written for.
+fn widest_matches(written: &Value, field: &str) -> Option<Vec<RequestMatch>> {
+    let Some(matches) = written.get("matches") else {
+        // An unknown field may be a misspelling of `matches`.
+        read::<RawRule>(written, field).ok()?;
+        return Some(vec![http_match(&json!({}), field).ok()?]);
+    };
+    let widest = |one: &Value| {
+        http_match(one, field).ok().or_else(|| http_match(&json!({"path": one.get("path")?}), field).ok())
+    };
+    matches.as_array()?.iter().map(widest).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
+}
+
+/// Keeps the requests of an invalid rule with an `ExternalAuth` filter from matching an open rule: the rule stays, and refuses them.
+/// If its paths are unknown, all rules of the route refuse their requests.
+pub(super) fn fail_closed(
+    rules: &mut Vec<Rule<BackendRef>>,
+    (index, written): (usize, &Value),
     key: &ObjectKey,
     error: &SpecError,
-) -> Option<Rule<BackendRef>> {
-    written["filters"].as_array()?.iter().find(|filter| filter["type"] == "ExternalAuth")?;
-    let mut rule = parse(&serde_json::json!({"matches": written["matches"].as_array()?}), index, key).ok()?;
-    (rule.filters.error, rule.filters.needs_authorizer) = (Some(error.to_string()), true);
-    Some(rule)
+) {
+    let mut filters = written["filters"].as_array().into_iter().flatten();
+    if key.kind != ObjectKind::HttpRoute || !filters.any(|filter| filter["type"] == "ExternalAuth") {
+        return;
+    }
+    let Ok(catch_all) = parse(&json!({}), index, key) else { return };
+    let at = rules.partition_point(|rule| rule.index < index);
+    let refusing = match widest_matches(written, &error.field) {
+        Some(matches) => {
+            rules.insert(at, Rule { matches, ..catch_all });
+            &mut rules[at..=at]
+        }
+        None => {
+            rules.insert(at, catch_all);
+            &mut rules[..]
+        }
+    };
+    for rule in refusing {
+        (rule.filters.error, rule.filters.needs_authorizer) = (Some(error.to_string()), true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_rule_with_external_auth_leaves_no_request_to_an_open_rule() {
+        let key = ObjectKey {
+            kind: ObjectKind::HttpRoute,
+            namespace: "shop".parse().unwrap(),
+            name: "site".to_owned(),
+        };
+        let admin = json!({"value": "/admin"});
+        for (mut invalid, prefix, is_open_rule_closed) in [
+            (json!({"matches": [{"path": admin}], "timeout": "1s"}), "/admin", false),
+            (json!({"matches": [{"path": admin, "method": "get"}]}), "/admin", false),
+            (json!({"backendRefs": [{"name": "site"}]}), "", false),
+            (json!({"match": [{"path": admin}]}), "", true),
+            (json!({"matches": [{"paths": admin}]}), "", true),
+            (json!({"matches": [{"path": {"type": "RegularExpression", "value": "/admin("}}]}), "", true),
+        ] {
+            invalid["filters"] = json!([{"type": "ExternalAuth"}]);
+            let mut rules = vec![parse(&json!({}), 1, &key).unwrap()];
+            fail_closed(&mut rules, (0, &invalid), &key, &parse(&invalid, 0, &key).unwrap_err());
+            let refuses = Vec::from_iter(rules.iter().map(|rule| rule.filters.error.is_some()));
+            assert_eq!(refuses, [true, is_open_rule_closed], "{invalid}");
+            assert_eq!(rules[0].matches[0].path, PathMatch::Prefix(prefix.to_owned()), "{invalid}");
+        }
+    }
 }

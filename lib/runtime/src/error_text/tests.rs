@@ -91,6 +91,8 @@ fn certificate_errors_name_the_owner_and_the_clock() {
     let authority = CertificateError::Other(OtherError(Arc::new(webpki::Error::CaUsedAsEndEntity)));
     let message = refused(authority);
     assert!(message.contains("self-signed") && !message.contains("EndEntity"), "{message}");
+    let critical = OtherError(Arc::new(webpki::Error::UnsupportedCriticalExtension));
+    assert!(refused(CertificateError::Other(critical)).contains("without `critical`"));
 }
 
 #[test]

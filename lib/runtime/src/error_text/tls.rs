@@ -6,9 +6,11 @@ use sealane_core::time::Millis;
 use sealane_trust::post_quantum::PostQuantumMode;
 use sealane_trust::verify::VerifyError;
 
-/// The message for a server that presents a CA certificate, which most tools create when asked for a self-signed one.
-const CA_AS_LEAF_MESSAGE: &str = "the peer presented a CA certificate (CA:TRUE), which cannot be used as a server certificate: give the \
-     server a certificate signed by this CA, or a self-signed one with CA:FALSE";
+/// The message for a peer that presents a CA certificate, which most tools create when asked for a self-signed one.
+const CA_AS_LEAF_MESSAGE: &str = "the peer presented a CA certificate (CA:TRUE) as its own: give it a certificate signed by this CA, or a \
+     self-signed one with CA:FALSE";
+const CRITICAL_EXTENSION_MESSAGE: &str = "the peer's certificate has an unsupported critical extension, such as certificatePolicies: issue it \
+     again without `critical` for that extension";
 const VERSION_1_MESSAGE: &str = "the peer's certificate has X.509 version 1: issue it again with an extension, such as \
     subjectAltName (openssl x509 -req -extfile)";
 
@@ -48,6 +50,7 @@ fn describe_certificate_error(refusal: &CertificateError) -> String {
         CertificateError::Other(refusal) => match refusal.0.downcast_ref::<webpki::Error>() {
             Some(webpki::Error::UnsupportedCertVersion) => VERSION_1_MESSAGE.to_owned(),
             Some(webpki::Error::CaUsedAsEndEntity) => CA_AS_LEAF_MESSAGE.to_owned(),
+            Some(webpki::Error::UnsupportedCriticalExtension) => CRITICAL_EXTENSION_MESSAGE.to_owned(),
             Some(other) => format!("the peer's certificate cannot be used ({other})"),
             None => refusal.0.to_string(),
         },

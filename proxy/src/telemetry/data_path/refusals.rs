@@ -49,7 +49,7 @@ impl PeerRefusalTable {
         refusals.next_warning_ms = now + WARN_INTERVAL_MS;
         drop(table);
         let why = match reason {
-            PeerRefusalReason::MissingProxyHeader => "it sends no valid PROXY protocol v2 header, but must",
+            PeerRefusalReason::MissingProxyHeader => "it sends no valid PROXY protocol header, but must",
             PeerRefusalReason::UnexpectedProxyHeader => {
                 "it sends a PROXY protocol header, which the listener does not expect from it"
             }

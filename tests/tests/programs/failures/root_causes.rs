@@ -137,7 +137,7 @@ fn a_gateway_names_the_source_that_it_denies() {
         let mut calls = Calls::start(lab).await?;
         for (option, cause) in [
             ("--allow-from=192.0.2.0/24", "not in its --allow-from"),
-            ("--proxy-protocol-from=127.0.0.0/8", "no valid PROXY protocol v2 header"),
+            ("--proxy-protocol-from=127.0.0.0/8", "no valid PROXY protocol header"),
         ] {
             calls.west.gateway.take().context("no gateway")?.kill();
             calls.west.run_gateway(&[option.into()]).await?;

@@ -8,6 +8,7 @@ use crate::ingress::IngressStateBuilder;
 use crate::proxy_config::SharedProxyConfig;
 use crate::token_keys::KeySetStatuses;
 use sealane_agent_ingress::inputs::{IngressKind, IngressNamespaces, IngressOptions};
+use sealane_route::access::AccessRule;
 use sealane_route::kind::ObjectKind;
 use serde_json::{Value, json};
 
@@ -116,4 +117,32 @@ fn check_that_exceeds_its_limit_is_unknown() {
         json!({"deny": {"hosts": hosts}})
     }));
     assert_eq!(check("", &[route(&[SHOP], "/")], &rules).0, "Unknown TooManyRoutes");
+}
+
+#[test]
+fn a_route_of_a_shared_gateway_needs_a_grant_for_an_authorizer_of_another_namespace() {
+    for (gateway_namespace, needs_grant) in [("shop", false), ("edge", true)] {
+        let listener = json!({"name": "web", "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}});
+        let gateway = json!({"metadata": {"namespace": gateway_namespace, "name": "public"},
+            "spec": {"gatewayClassName": "sealane", "listeners": [listener]}});
+        let mut index = ClusterIndex::default();
+        index.apply(IndexChange::Put(IndexedObject::of_ingress(IngressKind::Gateway, &gateway).unwrap()));
+        let metadata = serde_json::from_value(json!({"namespace": "shop", "name": "site"})).unwrap();
+        let spec = json!({"parentRefs": [{"name": "public", "namespace": gateway_namespace}], "rules": [{}]});
+        index.apply(IndexChange::Put(
+            IndexedObject::of_route(ObjectKind::HttpRoute, &metadata, &spec, None).unwrap().unwrap(),
+        ));
+        let authorizer = json!({"service": "login", "namespace": "auth", "port": 80, "protocol": "HTTP"});
+        index.apply(policy(json!({"targetRef": {"kind": "HTTPRoute", "name": "site"}, "rules": [{"http": {"authorizer": authorizer}}, deny_path()]})));
+        let options = IngressOptions { namespaces: IngressNamespaces::All, own_namespace: None };
+        let config = SharedProxyConfig::default();
+        let state = IngressStateBuilder::new(options).update(&index, &config).unwrap();
+        let (proxies, keys) = (ProxyAccessReports::default(), KeySetStatuses::default());
+        let statuses = access_statuses(&index, &proxies, &keys, Some(&config), Some(&state.translation));
+        let mut conditions = statuses.values().flat_map(|status| &status.conditions);
+        assert_eq!(conditions.any(|condition| condition.reason.contains("RefNotPermitted")), needs_grant);
+        let name = state.translation.gateways.keys().next().unwrap();
+        let table = index.access_to_gateway_and_routes(name, &state.translation);
+        assert_eq!(table.policies()[0].rules[..] == [AccessRule::deny_all()], needs_grant);
+    }
 }

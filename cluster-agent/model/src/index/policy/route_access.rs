@@ -7,7 +7,7 @@ use super::{IndexedPolicy, PolicyKey, PolicyTarget};
 use crate::index::ClusterIndex;
 use sealane_agent_ingress::inputs::ObjectName;
 use sealane_agent_ingress::output::Translation;
-use sealane_route::access::{AccessPolicy, AccessTable, RouteScope};
+use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, Authorizer, RouteScope};
 use sealane_route::object::ObjectKey;
 use std::sync::Arc;
 
@@ -45,10 +45,16 @@ impl ClusterIndex {
     }
 
     /// A check is a call with the Gateway's identity, and the client gets a refusal's body. So it needs the same grant as a backend.
-    fn may_ask_authorizers(&self, route: &ObjectKey, policy: &AccessPolicy) -> bool {
-        policy.rules.iter().filter_map(|rule| rule.authorizer.as_deref()).all(|authorizer| {
-            authorizer.service.namespace == route.namespace
-                || self.routing.is_granted(route, &authorizer.target())
+    pub(crate) fn ungranted_authorizer<'a>(
+        &self,
+        gateway: &ObjectName,
+        route: &ObjectKey,
+        policy: &'a AccessPolicy,
+    ) -> Option<&'a Authorizer> {
+        policy.rules.iter().filter_map(|rule| rule.authorizer.as_deref()).find(|authorizer| {
+            route.namespace.as_str() != gateway.namespace
+                && authorizer.service.namespace != route.namespace
+                && !self.routing.is_granted(route, &authorizer.target())
         })
     }
 
@@ -76,9 +82,15 @@ impl ClusterIndex {
                     section: section.unwrap_or_default().to_owned(),
                 };
                 let mut scoped = AccessPolicy { route: Some(scope), ..AccessPolicy::clone(access) };
-                if route.namespace.as_str() != gateway.namespace && !self.may_ask_authorizers(&route, access)
-                {
-                    scoped.rules = Default::default();
+                if self.ungranted_authorizer(gateway, &route, access).is_some() {
+                    // Another policy must not admit what this one denies.
+                    scoped.rules = access
+                        .rules
+                        .iter()
+                        .any(AccessRule::is_deny)
+                        .then(AccessRule::deny_all)
+                        .into_iter()
+                        .collect();
                 }
                 policies.push(Arc::new(scoped));
             }

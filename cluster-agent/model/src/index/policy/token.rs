@@ -147,6 +147,9 @@ fn key_source(path: &FieldPath, token: &TokenSpec, issuer: &str) -> Result<KeySo
                 "must be an https URL; to fetch keys from a Service of this cluster in plaintext, set allowPlaintextJwks",
             )),
         },
+        Some(_) if token.allow_plaintext_jwks == Some(true) => Err(path.field("jwksUri").error(
+            ValueError::Expected("an https URL, or http://NAME.NAMESPACE.svc/PATH, without a user or a fragment"),
+        )),
         Some(_) => Err(path.field("jwksUri").error(ValueError::Expected("an https URL without a user or a fragment"))),
         None if is_https_url(issuer) && !issuer.contains('?') => {
             Ok(KeySource::Discovery { issuer: issuer.to_owned(), ca_bundle })

@@ -97,7 +97,7 @@ fn objects_without_a_valid_parent_are_problems() {
     let expected = [
         "HTTPRoute shop/r: spec.parentRefs[0]: a Service needs group: \"\"",
         "HTTPRoute shop/s: Service shop/cart does not exist",
-        "TrafficPolicy shop/p: spec.targetRef: the kind \"Pod\" is neither Service nor ServiceImport",
+        "TrafficPolicy shop/p: spec.targetRef: the kind \"Pod\" is none of Service, ServiceImport, Gateway, HTTPRoute and GRPCRoute",
     ];
     assert_eq!(problems(&statuses), expected);
     let status = statuses.status(&policy, &Value::Null, Millis(0)).unwrap();

@@ -198,6 +198,8 @@ reasons! {
     ServiceNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
     /// An authorizer is not imported.
     ImportNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
+    /// No ReferenceGrant lets a route use an authorizer of another namespace.
+    AuthorizerNotPermitted, condition(AuthorizerReady = False as "RefNotPermitted"), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
     /// An authorizer lacks the named port.
     PortNotFound, condition(AuthorizerReady = False), finding(AuthorizerUnavailable, "cannot ask its authorizer: ");
     /// An authorizer has no ready endpoint.
