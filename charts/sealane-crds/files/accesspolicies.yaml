@@ -469,7 +469,7 @@ spec:
                                 maxLength: 256
                                 pattern: ^[A-Za-z0-9._-]+$
                               clusterKeys: {nullable: true, type: boolean, description: "Whether the keys are those of this cluster's API server, which signs ServiceAccount tokens."}
-                              allowPlaintextJwks: {nullable: true, type: boolean, description: "Whether jwksUri may be the http URL of a Service of this cluster."}
+                              allowPlaintextJwks: {nullable: true, type: boolean, description: "Whether jwksUri, or the issuer for discovery, may be the http URL of a Service of this cluster."}
                               jwksUri:
                                 nullable: true
                                 description: The https URL of the issuer's key set, instead of discovery. Up to 2048 bytes.
@@ -522,7 +522,7 @@ spec:
                                 message: >-
                                   jwks needs no server; remove it, or jwksUri and caBundle
                               - rule: >-
-                                  has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys) || self.issuer.startsWith('https://')
+                                  has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys) || has(self.allowPlaintextJwks) || self.issuer.startsWith('https://')
                                 message: >-
                                   issuer must be an https URL for OIDC discovery; for another issuer, set jwksUri or jwks
                           authorizer:

@@ -124,7 +124,6 @@ impl KeyFetcher {
     }
 }
 
-/// Only a policy can name an `http` URL. That of a discovery document is always `https`.
 fn target_of(url: &str) -> Option<EgressTarget> {
     let uri: Uri = url.parse().ok()?;
     let is_valid =
@@ -149,7 +148,11 @@ fn request_error(error: &HttpsError, is_proxied: bool) -> RequestError {
 
 /// The `jwks_uri` of a discovery document. Its issuer must match exactly, as the `iss` of tokens must.
 fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, KeyFetchError> {
-    oidc::jwks_uri(document, issuer).map_err(|error| match error {
+    let found = oidc::jwks_uri(document, issuer).or_else(|error| match error {
+        DiscoveryError::BadUri(_) => plaintext_jwks_uri(document, issuer).ok_or(error),
+        other => Err(other),
+    });
+    found.map_err(|error| match error {
         DiscoveryError::Malformed(_) => KeyFetchError::InvalidDiscovery,
         DiscoveryError::OtherIssuer(other) if other.trim_end_matches('/') == issuer.trim_end_matches('/') => {
             KeyFetchError::IssuerTrailingSlash
@@ -157,6 +160,16 @@ fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, KeyFetchError> {
         DiscoveryError::OtherIssuer(_) => KeyFetchError::IssuerMismatch,
         DiscoveryError::BadUri(_) => KeyFetchError::Request(IssuerDocument::KeySet, RequestError::InvalidUrl),
     })
+}
+
+/// An issuer that a policy has allowed in plaintext may name an `http` URL too, but only at its own host and port.
+fn plaintext_jwks_uri(document: &[u8], issuer: &str) -> Option<String> {
+    let authority = issuer.strip_prefix("http://")?.split('/').next()?;
+    let document: serde_json::Value = serde_json::from_slice(document).ok()?;
+    document["jwks_uri"]
+        .as_str()
+        .filter(|uri| uri.starts_with(&format!("http://{authority}/")))
+        .map(str::to_owned)
 }
 
 fn usable_keys(document: &[u8]) -> Result<String, KeyFetchError> {

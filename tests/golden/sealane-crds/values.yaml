@@ -426,8 +426,9 @@ data:
                                   nullable: true
                                   properties:
                                     allowPlaintextJwks:
-                                      description: Whether jwksUri may be the http URL
-                                        of a Service of this cluster.
+                                      description: Whether jwksUri, or the issuer for
+                                        discovery, may be the http URL of a Service of
+                                        this cluster.
                                       nullable: true
                                       type: boolean
                                     anyAudience:
@@ -617,7 +618,7 @@ data:
                                   - message: issuer must be an https URL for OIDC discovery;
                                       for another issuer, set jwksUri or jwks
                                     rule: has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys)
-                                      || self.issuer.startsWith('https://')
+                                      || has(self.allowPlaintextJwks) || self.issuer.startsWith('https://')
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                               x-kubernetes-validations:
@@ -793,8 +794,9 @@ data:
                                     nullable: true
                                     properties:
                                       allowPlaintextJwks:
-                                        description: Whether jwksUri may be the http URL
-                                          of a Service of this cluster.
+                                        description: Whether jwksUri, or the issuer for
+                                          discovery, may be the http URL of a Service
+                                          of this cluster.
                                         nullable: true
                                         type: boolean
                                       anyAudience:
@@ -987,7 +989,7 @@ data:
                                     - message: issuer must be an https URL for OIDC discovery;
                                         for another issuer, set jwksUri or jwks
                                       rule: has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys)
-                                        || self.issuer.startsWith('https://')
+                                        || has(self.allowPlaintextJwks) || self.issuer.startsWith('https://')
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                                 x-kubernetes-validations:
@@ -1600,8 +1602,8 @@ data:
                               nullable: true
                               properties:
                                 allowPlaintextJwks:
-                                  description: Whether jwksUri may be the http URL of
-                                    a Service of this cluster.
+                                  description: Whether jwksUri, or the issuer for discovery,
+                                    may be the http URL of a Service of this cluster.
                                   nullable: true
                                   type: boolean
                                 anyAudience:
@@ -1786,7 +1788,7 @@ data:
                               - message: issuer must be an https URL for OIDC discovery;
                                   for another issuer, set jwksUri or jwks
                                 rule: has(self.jwks) || has(self.jwksUri) || has(self.clusterKeys)
-                                  || self.issuer.startsWith('https://')
+                                  || has(self.allowPlaintextJwks) || self.issuer.startsWith('https://')
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                           x-kubernetes-validations:
@@ -4360,7 +4362,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-6610bc0781
+  name: sealane-crds-2c372bf0d5
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane

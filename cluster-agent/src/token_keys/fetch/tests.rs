@@ -118,6 +118,33 @@ async fn discovery_needs_the_exact_issuer_and_an_allowed_https_url() {
 }
 
 #[tokio::test]
+async fn a_plaintext_issuer_may_name_only_its_own_server() {
+    let jwks = TestKey::generate("ES256", "one").jwks();
+    for (host, expected) in
+        [("127.0.0.1", usable_keys(jwks.as_bytes())), ("localhost", failed(RequestError::InvalidUrl))]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let issuer = format!("http://127.0.0.1:{port}/dex");
+        let bodies = [
+            json!({"issuer": issuer, "jwks_uri": format!("http://{host}:{port}/keys")}).to_string(),
+            jwks.clone(),
+        ];
+        tokio::spawn(async move {
+            for body in bodies {
+                let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap());
+                }
+                let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        assert_eq!(fetcher().fetch(&KeySource::Discovery { issuer, ca_bundle: None }).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn bad_response_gives_a_specific_error() {
     let server = TestIssuer::start().await;
     let keys = server.rotate();

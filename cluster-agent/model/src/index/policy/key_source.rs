@@ -9,7 +9,7 @@ use serde_json::json;
 pub enum KeySource {
     /// The `jwks_uri` of the issuer's OIDC discovery document.
     Discovery {
-        /// The issuer, an https URL.
+        /// The issuer: an https URL, or the http URL of a Service.
         issuer: String,
         /// The CA certificates for the server, in PEM; `None` for the public CAs.
         ca_bundle: Option<String>,

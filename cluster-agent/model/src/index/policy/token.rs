@@ -139,6 +139,8 @@ fn key_source(path: &FieldPath, token: &TokenSpec, issuer: &str) -> Result<KeySo
         return Ok(KeySource::Inline { jwks: keys.to_json() });
     }
     let ca_bundle = ca_bundle(path, token)?;
+    let may_discover =
+        is_https_url(issuer) || token.allow_plaintext_jwks == Some(true) && is_service_url(issuer);
     match path.parse("jwksUri", token.jwks_uri.as_deref(), text_up_to(MAX_URL_BYTES))? {
         Some(uri) if is_https_url(&uri) => Ok(KeySource::Uri { uri, ca_bundle }),
         Some(uri) if is_service_url(&uri) => match token.allow_plaintext_jwks {
@@ -151,7 +153,7 @@ fn key_source(path: &FieldPath, token: &TokenSpec, issuer: &str) -> Result<KeySo
             ValueError::Expected("an https URL, or http://NAME.NAMESPACE.svc/PATH, without a user or a fragment"),
         )),
         Some(_) => Err(path.field("jwksUri").error(ValueError::Expected("an https URL without a user or a fragment"))),
-        None if is_https_url(issuer) && !issuer.contains('?') => {
+        None if may_discover && !issuer.contains('?') => {
             Ok(KeySource::Discovery { issuer: issuer.to_owned(), ca_bundle })
         }
         None => Err(path.field("issuer").error(
