@@ -82,7 +82,7 @@ fn token_spec(token: &TokenRule) -> TokenSpec {
         ..TokenSpec::default()
     };
     match token.key_set.as_str() {
-        "" => {}
+        "" => spec.allow_plaintext_jwks = token.issuer.starts_with("http://").then_some(true),
         uri if uri.starts_with("https://") => spec.jwks_uri = Some(uri.to_owned()),
         uri if uri.starts_with("http://") => {
             (spec.jwks_uri, spec.allow_plaintext_jwks) = (Some(uri.to_owned()), Some(true))

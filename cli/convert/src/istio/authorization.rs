@@ -11,7 +11,7 @@ use super::deny::{deny_policy_rules, negated_field_rules, request_deny_rules};
 use super::mesh_config::ExtensionProviders;
 use super::ports::PodPorts;
 use super::request_authentication::RequestAuthentication;
-use super::targets::{GatewayPods, TargetService, scopes, targets};
+use super::targets::{GatewayPods, TargetService, scopes, target_services, targets};
 use crate::access::{AccessPolicy, MAX_RULES};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
@@ -68,15 +68,18 @@ impl<'a> AuthorizationPolicy<'a> {
     }
 
     /// Another Service of the same pods that has its own ALLOW policy, and whose calls this policy's rules would admit too.
-    fn widened_service<'p>(&self, allows: &'p ScopeIndex<Self>) -> Option<&'p ServiceRef> {
-        let own = targets(&self.spec);
-        let is_own = |service: &ServiceRef| own.iter().any(|target| target.peek()["name"] == service.name);
+    fn widened_service<'p>(
+        &self,
+        inventory: &Inventory<'_>,
+        allows: &'p ScopeIndex<Self>,
+    ) -> Option<&'p ServiceRef> {
+        let own = target_services(inventory, &self.spec);
         allows
             .overlapping(&self.scope)
             .filter(|other| !other.is_dry_run)
             .filter_map(|other| other.service.as_ref())
             .find(|service| {
-                !is_own(&service.name) && self.calls.iter().any(|set| service.may_match(&set.rule))
+                !own.contains(&service.name) && self.calls.iter().any(|set| service.may_match(&set.rule))
             })
             .map(|service| &service.name)
     }
@@ -359,7 +362,8 @@ fn add_allow<'a>(
         ));
         return output.access.close(spec, policy.scope.clone());
     }
-    if let Some(service) = is_at_waypoint.then(|| policy.widened_service(allows)).flatten() {
+    if let Some(service) = is_at_waypoint.then(|| policy.widened_service(output.inventory, allows)).flatten()
+    {
         spec.fail(format!(
             "would also admit calls to {service}, which may have the same pods: name ports in each rule, or merge the policies"
         ));

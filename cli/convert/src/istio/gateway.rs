@@ -7,7 +7,7 @@ mod client_validation;
 use super::NETWORKING;
 use super::targets::GatewayPods;
 use crate::field::{Field, InputObject};
-use crate::inventory::{Inventory, list};
+use crate::inventory::{Inventory, Service, list};
 use crate::manifest::{GATEWAY_VERSION, check_manifest, manifest};
 use crate::output::Output;
 use crate::scope::{GatewayScope, PodScope};
@@ -146,6 +146,7 @@ fn convert_one<'a>(
         "the Gateway gets its own pods, a public load balancer and the ServiceAccount sealane-ingress-NAME. Move its DNS names, \
          and allow it in the backends' policies. Of what restricts Istio's gateway, only the AuthorizationPolicies of the input apply to it",
     );
+    report_internal_service(output.inventory, &selector);
     let scope = gateway_scope(namespace, name, &listeners, service_ports(output.inventory, &selector));
     pods.0.push((selector, scope));
     let converted = Vec::from_iter(listeners.iter().map(|listener| listener.to_json(namespace)));
@@ -176,10 +177,26 @@ fn convert_one<'a>(
     (!object.has_errors()).then_some(listeners)
 }
 
+/// The Services of the pods that an Istio Gateway selects.
+fn services<'s, 'a>(inventory: &'s Inventory<'a>, selector: &Field<'_>) -> Vec<&'s Service<'a>> {
+    let pods = PodScope { labels: selector.labels(), ..PodScope::default() };
+    inventory.selected_services(&pods).filter(|_| !pods.labels.is_empty()).collect()
+}
+
+fn report_internal_service(inventory: &Inventory<'_>, selector: &Field<'_>) {
+    let is_internal = |service: &&Service<'_>| {
+        service.object.value["spec"]["type"].as_str().is_none_or(|kind| kind == "ClusterIP")
+    };
+    let services = services(inventory, selector);
+    if !services.is_empty() && services.iter().all(is_internal) {
+        selector.widens("Istio's gateway has only a ClusterIP Service, but the new one gets a load balancer: set its parameter service.type");
+    }
+}
+
 /// The ports of the selected pods, each with the port of their Service that leads to it.
 fn service_ports(inventory: &Inventory<'_>, selector: &Field<'_>) -> BTreeSet<(u16, u16)> {
-    let (pods, mut ports) = (PodScope { labels: selector.labels(), ..PodScope::default() }, BTreeSet::new());
-    for service in inventory.selected_services(&pods).filter(|_| !pods.labels.is_empty()) {
+    let mut ports = BTreeSet::new();
+    for service in services(inventory, selector) {
         for port in &service.ports {
             ports.extend(
                 inventory.resolve_target_port(service, port).into_iter().map(|target| (target, port.number)),

@@ -37,7 +37,9 @@ impl<'a> RequestAuthentication<'a> {
         if issuers.is_empty() {
             spec.warn("is not converted: it names no issuer");
         } else if scopes.iter().all(|scope| scope.gateway.is_some()) {
-            spec.warn("a token needs exp here, but no sub");
+            spec.warn(
+                "a token needs exp here, but no sub, and ?access_token= counts only if fromParams lists it",
+            );
         } else {
             spec.widens(
                 "admits more than in Istio: a token is verified only if a rule requires one, so other requests reach the application \
@@ -92,9 +94,6 @@ fn key_set(rule: &Field<'_>) -> String {
             "the agent fetches these keys in plaintext, and has no sidecar: let the issuer's pods admit that, and add the Service's \
              address to the agent's --jwks-allowed-ranges",
         );
-        if address.is_none() {
-            fetched.fail("OIDC discovery needs HTTPS: set jwksUri to the issuer's key set");
-        }
     } else if !url.starts_with("https://") {
         fetched.fail("keys are fetched only over HTTPS, or from NAME.NAMESPACE.svc: set such a jwksUri, or put the keys into jwks");
     }

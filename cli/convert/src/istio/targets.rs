@@ -1,11 +1,14 @@
 //! The pods and the Gateways that a security policy applies to.
 
-use crate::field::Field;
+use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
 use crate::labels::Labels;
 use crate::scope::PodScope;
 use sealane_route::access::AccessRule;
 use std::collections::{BTreeMap, BTreeSet};
+
+const WAYPOINT_LABEL: &str = "istio.io/use-waypoint";
+const WAYPOINT_NAMESPACE_LABEL: &str = "istio.io/use-waypoint-namespace";
 
 /// A Service in `targetRefs`. Its waypoint sees the Service's ports, but an AccessPolicy names those of the pods.
 pub(super) struct TargetService {
@@ -144,15 +147,60 @@ pub(super) fn scopes(
     if spec.get("targetRef").is_set() && targets.len() > 1 {
         spec.get("targetRef").fail("Istio ignores it beside targetRefs: list all targets there");
     }
-    let of_service = |target: &Field<'_>| {
-        if !target.get("kind").accept_if(&["Service"]) {
-            target.reject("only the pods of a Service can get an AccessPolicy");
-            return None;
-        }
-        target.get("group").accept_if(&["core"]);
-        let service = ServiceRef::new(&spec.object.namespace, target.get("name").required_text()?);
+    let pods_of = |target: &Field<'_>, service: ServiceRef| {
         let pods = PodScope::new(&service.namespace, inventory.selector(target, &service)?);
         Some((pods, Some(TargetService::new(inventory, service)?)))
     };
+    if let [target] = &targets[..]
+        && let services @ [_, ..] = &waypoint_services(inventory, target)[..]
+    {
+        target.accept();
+        let names = Vec::from_iter(services.iter().map(ToString::to_string)).join(", ");
+        target.widens(format!("applies only to the pods of {names}: other Services and pods that use this waypoint get no policy"));
+        let all: Option<_> = services.iter().map(|service| pods_of(target, service.clone())).collect();
+        return all.unwrap_or_default();
+    }
+    let of_service = |target: &Field<'_>| {
+        if !target.get("kind").accept_if(&["Service"]) {
+            target.reject("only the pods of a Service can get an AccessPolicy: name the Services, or for a waypoint add them to the input");
+            return None;
+        }
+        target.get("group").accept_if(&["core"]);
+        pods_of(target, ServiceRef::new(&spec.object.namespace, target.get("name").required_text()?))
+    };
     targets.iter().filter_map(of_service).collect()
+}
+
+/// The Services that a policy's targets name, directly or by their waypoint.
+pub(super) fn target_services(inventory: &Inventory<'_>, spec: &Field<'_>) -> Vec<ServiceRef> {
+    let of_target = |target: &Field<'_>| match target.peek()["name"].as_str() {
+        Some(name) if target.peek()["kind"] == "Service" => {
+            vec![ServiceRef::new(&spec.object.namespace, name)]
+        }
+        _ => waypoint_services(inventory, target),
+    };
+    targets(spec).iter().flat_map(of_target).collect()
+}
+
+/// The Services of the input that use the waypoint in a `targetRef`, by their own labels or by those of their namespace.
+fn waypoint_services(inventory: &Inventory<'_>, target: &Field<'_>) -> Vec<ServiceRef> {
+    if target.peek()["kind"] != "Gateway" {
+        return Vec::new();
+    }
+    let namespaces = inventory.all("", "Namespace");
+    let uses_target = |service: &&InputObject| {
+        let owners = [*service]
+            .into_iter()
+            .chain(namespaces.iter().copied().filter(|it| it.name == service.namespace));
+        let labels = owners
+            .map(|it| &it.value["metadata"]["labels"])
+            .find(|labels| labels[WAYPOINT_LABEL].is_string());
+        labels.is_some_and(|labels| {
+            labels[WAYPOINT_LABEL] == target.peek()["name"]
+                && labels[WAYPOINT_NAMESPACE_LABEL].as_str().unwrap_or(&service.namespace)
+                    == target.object.namespace
+        })
+    };
+    let services = inventory.all("", "Service").into_iter().filter(uses_target);
+    services.map(|service| ServiceRef::new(&service.namespace, &service.name)).collect()
 }

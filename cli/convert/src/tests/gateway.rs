@@ -122,6 +122,8 @@ fn a_port_of_the_gateways_pods_becomes_the_port_of_their_service() {
     };
     assert!(has_finding(&[], "is no port of the Gateway"));
     assert!(!has_finding(&[service], "is no port") && !has_finding(&[service], "targetPort"));
+    assert!(has_finding(&[service], "only a ClusterIP Service"));
+    assert!(!has_finding(&[&service.replace("{selector", "{type: LoadBalancer, selector")], "ClusterIP"));
     let shared = service.replace("9090}", "9090}, {port: 81, targetPort: 9090}");
     assert!(has_finding(&[&shared], "is the targetPort of both 80 and 81"));
 }

@@ -180,6 +180,23 @@ fn waypoint_policy(service: &str, fields: &str) -> String {
 }
 
 #[test]
+fn a_policy_for_a_waypoint_applies_to_the_services_that_use_it() {
+    let namespace =
+        "{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {istio.io/use-waypoint: w}}}";
+    let fields = "rules: [{to: [{operation: {methods: [GET]}}]}]";
+    let policy = format!("AuthorizationPolicy cart {{targetRef: {{kind: Gateway, name: w}}, {fields}}}");
+    let expected = converted(&[&waypoint_policy("cart", fields)]).rules("cart");
+    assert_eq!(converted(&[namespace, &policy]).rules("cart"), expected);
+}
+
+#[test]
+fn an_issuer_inside_the_cluster_is_discovered_in_plaintext() {
+    let login = LOGIN.replace("https://a.example", "http://dex.auth.svc.cluster.local:5556/dex");
+    let rules = converted(&[&login, &istio(REQUIRE_TOKEN)]).objects[0].to_string();
+    assert!(rules.contains(r#""allowPlaintextJwks":true"#) && !rules.contains("jwksUri"), "{rules}");
+}
+
+#[test]
 fn the_ports_of_a_waypoint_policy_become_target_ports() {
     for action in ["ALLOW", "DENY", "CUSTOM, provider: {name: login}"] {
         for rule in [
