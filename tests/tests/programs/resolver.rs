@@ -104,11 +104,16 @@ fn inside_the_namespace() -> Result<()> {
     let long_search =
         format!("search {}one", (0..31).map(|at| format!("domain-{at}.corp.test ")).collect::<String>());
     let cases = [CASES, &[(long_search.as_str(), "db", ONE)]].concat();
-    let failures: Vec<_> = thread::scope(|scope| {
-        let running: Vec<_> = cases.iter().map(|case| scope.spawn(|| compare(*case))).collect();
-        running.into_iter().filter_map(|case| Some(case.join().unwrap().err()?.to_string())).collect()
-    });
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    // While all other cases start their processes, the nameserver can need longer than a short timeout.
+    let (short_timeouts, others): (Vec<_>, Vec<_>) =
+        cases.into_iter().partition(|(settings, ..)| settings.contains("timeout:"));
+    for cases in [others, short_timeouts] {
+        let failures: Vec<_> = thread::scope(|scope| {
+            let running: Vec<_> = cases.iter().map(|case| scope.spawn(|| compare(*case))).collect();
+            running.into_iter().filter_map(|case| Some(case.join().unwrap().err()?.to_string())).collect()
+        });
+        ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    }
     check_other_clients(&certificate.pem())
 }
 

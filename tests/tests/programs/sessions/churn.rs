@@ -148,6 +148,8 @@ async fn sessions_age_out(world: &SessionFixture, gateway: SocketAddr) -> Result
 async fn change(world: &SessionFixture, is_over: &Cell<bool>) -> Result<u64> {
     let services = SERVICES.iter().flat_map(|(kind, _)| [(&world.north, kind), (&world.west, kind)]);
     let (mut pace, mut count) = (tokio::time::interval(CHANGE_INTERVAL), 0);
+    // A burst of blocking writes would starve the requests and the polls, which run in the same task.
+    pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for (site, kind) in services.cycle().take_while(|_| !is_over.get()) {
         pace.tick().await;
         let name = format!("{}-{kind}", site.name());
