@@ -10,8 +10,7 @@ use crate::options::credentials_dir;
 use anyhow::Result;
 use candidates::{CompletionKind, CompletionTarget, next};
 use clap::ValueEnum;
-use kube::config::Kubeconfig;
-use sealane_agent_k8s::kubeconfig;
+use sealane_agent_k8s::kubeconfig::KubeconfigFiles;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::output;
 use sealane_client::rest::StatusClient;
@@ -84,9 +83,7 @@ fn plain_names(names: Vec<String>) -> Vec<(String, String)> {
 
 /// The contexts of the kubeconfig; empty if it is unreadable.
 fn kube_contexts() -> Vec<String> {
-    let files =
-        crate::transcode::kubeconfig_paths().into_iter().filter_map(|path| kubeconfig::read(&path).ok());
-    let merged = files.map(|file| file.config).try_fold(Kubeconfig::default(), Kubeconfig::merge);
+    let merged = KubeconfigFiles::find(None).read();
     merged.unwrap_or_default().contexts.into_iter().map(|context| context.name).collect()
 }
 

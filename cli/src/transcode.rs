@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{MemfdFlags, memfd_create};
-use sealane_agent_k8s::kubeconfig;
+use sealane_agent_k8s::kubeconfig::{self, KubeconfigFiles};
 use sealane_core::text::encoding;
 use sealane_runtime::file::{self, FileAccess};
 use std::ffi::OsString;
@@ -22,7 +22,8 @@ const MAX_FILE_SIZE: u64 = 16 * 1024 * 1024;
 
 /// The value of KUBECONFIG for kubectl and Helm, if any kubeconfig needs a UTF-8 copy.
 static KUBECONFIG: LazyLock<Option<OsString>> = LazyLock::new(|| {
-    let paths = kubeconfig_paths();
+    let files = KubeconfigFiles::find(None);
+    let paths = files.paths();
     let usable: Vec<PathBuf> = paths.iter().map(|path| kubeconfig_for_kubectl(path)).collect();
     std::env::join_paths(&usable).ok().filter(|_| usable != paths)
 });
@@ -32,14 +33,6 @@ pub(crate) fn command_with_kubeconfig(program: &str) -> Command {
     let mut command = Command::new(program);
     command.envs(KUBECONFIG.iter().map(|paths| ("KUBECONFIG", paths)));
     command
-}
-
-/// The files that kubectl reads: those in KUBECONFIG, or else `~/.kube/config`.
-pub(crate) fn kubeconfig_paths() -> Vec<PathBuf> {
-    match std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty()) {
-        Some(paths) => std::env::split_paths(&paths).collect(),
-        None => std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect(),
-    }
 }
 
 /// The kubeconfig path for kubectl: the file itself, or a UTF-8 copy. A pipe (readable only once) and a damaged file (which

@@ -12,6 +12,7 @@ mod ownership;
 mod pagination;
 mod routes;
 
+use crate::k8s::KubeconfigArgs;
 use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -21,7 +22,6 @@ use kube::core::ObjectMeta;
 use kube::{Api, Client};
 use ownership::{AGENT_SELECTOR, OwnershipCheck};
 use pagination::{PAGE_SIZE, PagedList};
-use sealane_agent_k8s::Kubernetes;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::{has_agent_entry, is_managed};
 use sealane_client::output;
@@ -29,7 +29,6 @@ use sealane_core::kind::Kind;
 use sealane_core::labels::MANAGER_NAME;
 use sealane_core::name::Namespace;
 use serde_json::json;
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -44,13 +43,10 @@ pub struct UninstallArgs {
     /// The namespace where the agents run.
     #[arg(long, env = "POD_NAMESPACE", default_value = "sealane-system")]
     pub namespace: Namespace,
-    /// The kubeconfig file for access to the cluster [default: the command runs in a pod of the cluster].
-    #[arg(long)]
-    pub kubeconfig: Option<PathBuf>,
-    /// The context of the kubeconfig file to use [default: its current context].
-    #[arg(long, requires = "kubeconfig")]
-    pub kube_context: Option<String>,
-    /// Remove the objects. With --kubeconfig but without --yes, the command only lists what it would remove.
+    /// The cluster. In a pod, the default is the pod's own.
+    #[command(flatten)]
+    pub access: KubeconfigArgs,
+    /// Remove the objects. Without --yes, the command only lists them, unless it runs in a pod of the cluster.
     #[arg(long)]
     pub yes: bool,
 }
@@ -58,25 +54,19 @@ pub struct UninstallArgs {
 /// The examples of `sealane uninstall --help`.
 pub const HELP: &str = "\
 Examples:
-  sealane uninstall --kubeconfig ~/.kube/config --kube-context east         list what would be removed
-  sealane uninstall --kubeconfig ~/.kube/config --kube-context east --yes   remove it";
+  sealane uninstall --kube-context east         list what would be removed
+  sealane uninstall --kube-context east --yes   remove it";
 
 /// Removes the agents' objects from a cluster.
 ///
 /// # Errors
 /// Fails if the API server refuses a request, or the agents do not stop.
 pub async fn uninstall(args: UninstallArgs) -> Result<()> {
-    let is_remote = args.kubeconfig.is_some();
-    let kubernetes = Kubernetes {
-        kubeconfig: args.kubeconfig,
-        context: args.kube_context,
-        namespace: args.namespace.clone(),
-        replica: String::new(),
-    };
-    let client = sealane_agent_k8s::client(&kubernetes).await?;
+    let is_remote = !args.access.is_in_cluster();
+    let client = args.access.client_or_in_cluster().await?;
     let cleaner = Uninstaller { client, namespace: args.namespace };
     if is_remote {
-        // Check that no agents run in another namespace, but only with `--kubeconfig`. The chart's uninstall pod already
+        // Check that no agents run in another namespace, but only from outside the cluster. The chart's uninstall pod already
         // runs in the agents' namespace, and anyone could block it by giving pods elsewhere the agents' labels.
         cleaner.ensure_agents_in_namespace().await?;
         if !args.yes {

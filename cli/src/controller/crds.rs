@@ -7,6 +7,7 @@
 mod decide;
 mod schema_version;
 
+use crate::k8s::KubeconfigArgs;
 use crate::k8s::unless_conflict;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -14,9 +15,7 @@ use decide::{CHART_LABELS, CrdAction, CrdInstallMode, CrdState, decide};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
-use sealane_agent_k8s::Kubernetes;
 use sealane_agent_k8s::object::LenientObject;
-use sealane_core::name::Namespace;
 use sealane_core::text::encoding::decode_strict;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -40,12 +39,9 @@ pub struct CrdsArgs {
     /// Like --auto, but also replace another product's CRD. The command fails if the installed one is newer.
     #[arg(long, value_name = "FILE")]
     pub always: Vec<PathBuf>,
-    /// The kubeconfig file for access to the cluster [default: the command runs in a pod of the cluster].
-    #[arg(long)]
-    pub kubeconfig: Option<PathBuf>,
-    /// The context of --kubeconfig [default: its current one].
-    #[arg(long, requires = "kubeconfig")]
-    pub kube_context: Option<String>,
+    /// The cluster. In a pod, the default is the pod's own.
+    #[command(flatten)]
+    pub access: KubeconfigArgs,
 }
 
 /// Installs each file's CustomResourceDefinition, or keeps the existing one.
@@ -53,13 +49,7 @@ pub struct CrdsArgs {
 /// # Errors
 /// Fails if a file is not a CRD, the API server refuses it, or `--always` would downgrade a schema.
 pub async fn crds(args: CrdsArgs) -> Result<()> {
-    let kubernetes = Kubernetes {
-        kubeconfig: args.kubeconfig,
-        context: args.kube_context,
-        namespace: Namespace::parse("default")?,
-        replica: String::new(),
-    };
-    let definitions = CrdApi::new(sealane_agent_k8s::client(&kubernetes).await?);
+    let definitions = CrdApi::new(args.access.client_or_in_cluster().await?);
     let auto = args.auto.iter().map(|file| (file, CrdInstallMode::Auto));
     for (file, mode) in auto.chain(args.always.iter().map(|file| (file, CrdInstallMode::Always))) {
         let desired = read(file)?;

@@ -1,13 +1,12 @@
 //! The flags that say which server a pod is, and where the federation is recorded.
 
 use super::federation_secret::RecordStore;
+use crate::k8s::KubeconfigArgs;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kube::Client;
-use sealane_agent_k8s::Kubernetes;
 use sealane_client::credentials::ServerAddress;
 use sealane_core::name::Namespace;
-use std::path::PathBuf;
 use std::str::FromStr;
 
 /// Arguments that identify a server's pod and the federation's Secret.
@@ -26,12 +25,9 @@ pub struct ServerPodArgs {
     /// Repeat the option for every server; the first one creates the federation.
     #[arg(long = "server", value_name = "POD=HOST:PORT,HOST:PORT", required = true)]
     pub servers: Vec<ServerPod>,
-    /// The kubeconfig file for access to the cluster [default: the command runs in a pod of the cluster].
-    #[arg(long)]
-    pub kubeconfig: Option<PathBuf>,
-    /// The context of the kubeconfig file to use [default: its current context].
-    #[arg(long, requires = "kubeconfig")]
-    pub kube_context: Option<String>,
+    /// The cluster. In a pod, the default is the pod's own.
+    #[command(flatten)]
+    pub access: KubeconfigArgs,
 }
 
 /// One server of the federation, by the name of its pod.
@@ -71,13 +67,7 @@ impl ServerPodArgs {
 
     /// Creates a Kubernetes API client.
     pub(super) async fn client(&self) -> Result<Client> {
-        let kubernetes = Kubernetes {
-            kubeconfig: self.kubeconfig.clone(),
-            context: self.kube_context.clone(),
-            namespace: self.namespace.clone(),
-            replica: self.pod.clone(),
-        };
-        Ok(sealane_agent_k8s::client(&kubernetes).await?)
+        self.access.client_or_in_cluster().await
     }
 
     /// The store for the federation's record.

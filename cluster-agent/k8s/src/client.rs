@@ -4,7 +4,7 @@
 //! [`WATCH_TIMEOUT`], so an unresponsive API server is detected.
 
 use super::error_text::{self, describe_api_error};
-use super::kubeconfig;
+use super::kubeconfig::KubeconfigFiles;
 use super::token_file::BearerTokenFile;
 use http::Request;
 use hyper_timeout::TimeoutConnector;
@@ -50,18 +50,18 @@ pub struct Kubernetes {
 #[derive(Debug, thiserror::Error)]
 pub enum KubeClientError {
     /// The kubeconfig cannot be used.
-    #[error("--kubeconfig {path}: {}", error_text::describe_kubeconfig_error(.source), path = .path.display())]
+    #[error("{files}: {}", error_text::describe_kubeconfig_error(.source))]
     Kubeconfig {
-        /// The path of the kubeconfig file.
-        path: PathBuf,
+        /// The kubeconfig's files.
+        files: KubeconfigFiles,
         /// Why the kubeconfig cannot be used.
         source: KubeconfigError,
     },
     /// The kubeconfig's proxy cannot be used.
-    #[error("--kubeconfig {path}: {source}", path = .path.display())]
+    #[error("{files}: {source}")]
     Proxy {
-        /// The path of the kubeconfig file.
-        path: PathBuf,
+        /// The kubeconfig's files.
+        files: KubeconfigFiles,
         /// Why the proxy address is invalid.
         source: ProxyUrlError,
     },
@@ -85,20 +85,40 @@ pub fn is_conflict(error: &kube::Error) -> bool {
 /// # Errors
 /// Fails if the kubeconfig, or the pod's token and root certificate, cannot be read.
 pub async fn client(args: &Kubernetes) -> Result<Client, KubeClientError> {
-    let (mut config, egress) = match &args.kubeconfig {
-        Some(path) => {
-            let refused = |source| KubeClientError::Kubeconfig { path: path.clone(), source };
-            let options = KubeConfigOptions { context: args.context.clone(), ..KubeConfigOptions::default() };
-            let file = kubeconfig::read(path).map_err(refused)?.config;
-            let egress = match proxy_of(&file, args.context.as_deref()) {
-                Some(address) => Egress::always("proxy-url", address)
-                    .map_err(|source| KubeClientError::Proxy { path: path.clone(), source })?,
-                None => Egress::from_env_like_kubectl(),
-            };
-            (Config::from_custom_kubeconfig(file, &options).await.map_err(refused)?, egress)
-        }
-        None => (Config::incluster()?, Egress::from_env_like_kubectl()),
+    match &args.kubeconfig {
+        Some(path) => client_from(&KubeconfigFiles::Flag(path.clone()), args.context.as_deref()).await,
+        None => in_cluster_client(),
+    }
+}
+
+/// Creates a client from the pod's ServiceAccount.
+///
+/// # Errors
+/// Fails outside a pod, or if its token and root certificate cannot be read.
+pub fn in_cluster_client() -> Result<Client, KubeClientError> {
+    configured_client(Config::incluster()?, Egress::from_env_like_kubectl())
+}
+
+/// Creates a client for a context of a kubeconfig, or for its current one.
+///
+/// # Errors
+/// Fails if the kubeconfig cannot be used.
+pub async fn client_from(files: &KubeconfigFiles, context: Option<&str>) -> Result<Client, KubeClientError> {
+    let merged = files.read().map_err(|(files, source)| KubeClientError::Kubeconfig { files, source })?;
+    let egress = match proxy_of(&merged, context) {
+        Some(address) => Egress::always("proxy-url", address)
+            .map_err(|source| KubeClientError::Proxy { files: files.clone(), source })?,
+        None => Egress::from_env_like_kubectl(),
     };
+    let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
+    let config = Config::from_custom_kubeconfig(merged, &options).await;
+    configured_client(
+        config.map_err(|source| KubeClientError::Kubeconfig { files: files.clone(), source })?,
+        egress,
+    )
+}
+
+fn configured_client(mut config: Config, egress: Egress) -> Result<Client, KubeClientError> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.write_timeout = Some(API_REQUEST_TIMEOUT);
     config.read_timeout = Some(READ_TIMEOUT);

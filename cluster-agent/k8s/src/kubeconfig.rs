@@ -1,13 +1,85 @@
-//! Reads a kubeconfig, and the certificates and keys that it refers to, in any [supported encoding](encoding).
+//! Finds and reads kubeconfigs as kubectl does. It reads them, and the certificates and keys that they refer to, in any [supported encoding](encoding).
 
 use data_encoding::BASE64;
 use kube::config::{AuthInfo, Cluster, Kubeconfig, KubeconfigError};
 use sealane_core::text::encoding;
 use sealane_runtime::file;
 use sealane_trust::pem;
-use std::io;
-use std::path::Path;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
 use zeroize::Zeroizing;
+
+/// The files that make up a kubeconfig.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KubeconfigFiles {
+    /// The file of `--kubeconfig`.
+    Flag(PathBuf),
+    /// The files that `KUBECONFIG` lists.
+    Variable(Vec<PathBuf>),
+    /// `~/.kube/config`.
+    Home(PathBuf),
+}
+
+impl KubeconfigFiles {
+    /// The files that kubectl reads, with or without `--kubeconfig`.
+    #[must_use]
+    pub fn find(flag: Option<PathBuf>) -> Self {
+        Self::select(flag, &std::env::var_os("KUBECONFIG").unwrap_or_default())
+    }
+
+    fn select(flag: Option<PathBuf>, variable: &OsStr) -> Self {
+        let listed =
+            Vec::from_iter(std::env::split_paths(variable).filter(|path| !path.as_os_str().is_empty()));
+        match flag {
+            Some(path) => Self::Flag(path),
+            None if listed.is_empty() => {
+                Self::Home(std::env::home_dir().unwrap_or_default().join(".kube/config"))
+            }
+            None => Self::Variable(listed),
+        }
+    }
+
+    /// The files, in the order of their precedence.
+    #[must_use]
+    pub fn paths(&self) -> &[PathBuf] {
+        match self {
+            Self::Flag(path) | Self::Home(path) => std::slice::from_ref(path),
+            Self::Variable(paths) => paths,
+        }
+    }
+
+    /// Merges the files. The first that has a name, or a current context, wins. Missing files are skipped, unless all are missing.
+    ///
+    /// # Errors
+    /// Returns the file that cannot be used, and why.
+    pub fn read(&self) -> Result<Kubeconfig, (KubeconfigFiles, KubeconfigError)> {
+        let has_any = self.paths().iter().any(|path| path.exists());
+        let mut merged = Kubeconfig::default();
+        for path in self.paths().iter().filter(|path| !has_any || path.exists()) {
+            let blame = |error| match self {
+                Self::Variable(_) => (Self::Variable(vec![path.clone()]), error),
+                one => (one.clone(), error),
+            };
+            let mut next = read(path).map_err(blame)?.config;
+            // kubectl writes an empty current context into a file that has none.
+            next.current_context.take_if(|context| context.is_empty());
+            merged = merged.merge(next).map_err(blame)?;
+        }
+        Ok(merged)
+    }
+}
+
+impl fmt::Display for KubeconfigFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let paths = Vec::from_iter(self.paths().iter().map(|path| path.to_string_lossy())).join(":");
+        match self {
+            Self::Flag(_) => write!(f, "--kubeconfig {paths}"),
+            Self::Variable(_) => write!(f, "the kubeconfig {paths} (from KUBECONFIG)"),
+            Self::Home(_) => write!(f, "the kubeconfig {paths}"),
+        }
+    }
+}
 
 /// A kubeconfig with absolute paths, whose certificates and keys are plain UTF-8.
 #[derive(Debug)]
@@ -145,5 +217,38 @@ users:\r
         std::fs::write(&file, b"\xff\xfea\0:").unwrap();
         let error = super::super::error_text::describe_kubeconfig_error(&read(file.path()).unwrap_err());
         assert!(error.starts_with("line 1 is neither UTF-8 nor UTF-16"), "{error}");
+    }
+
+    #[test]
+    fn files_are_selected_and_merged_as_kubectl_does() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            let path = directory.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            path.display().to_string()
+        };
+        let config = |current: &str, context: &str, server: &str| {
+            let contexts = format!("contexts: [{{name: {context}, context: {{cluster: shared}}}}]");
+            format!(
+                "current-context: '{current}'\n{contexts}\nclusters: [{{name: shared, cluster: {{server: '{server}'}}}}]"
+            )
+        };
+        let (east, west) =
+            (file("east", &config("", "east", "first")), file("west", &config("west", "west", "second")));
+        let read = |variable: &str| KubeconfigFiles::select(None, OsStr::new(variable)).read();
+
+        let merged = read(&format!(":/missing:{}:{east}:{west}:{east}", file("empty", ""))).unwrap();
+        assert_eq!(Vec::from_iter(merged.contexts.iter().map(|it| it.name.as_str())), ["east", "west"]);
+        assert_eq!(merged.current_context.as_deref(), Some("west"));
+        assert_eq!(merged.clusters[0].cluster.as_ref().unwrap().server.as_deref(), Some("first"));
+
+        let damaged = file("damaged", "contexts: 7");
+        assert_eq!(read(&format!("{east}:{damaged}")).unwrap_err().0.paths(), [PathBuf::from(damaged)]);
+        assert!(matches!(read("/missing:/gone"), Err((_, KubeconfigError::ReadConfig(..)))));
+        assert_eq!(
+            KubeconfigFiles::select(Some("given".into()), OsStr::new(&east)).to_string(),
+            "--kubeconfig given"
+        );
+        assert!(KubeconfigFiles::select(None, OsStr::new("")).paths()[0].ends_with(".kube/config"));
     }
 }

@@ -34,5 +34,6 @@ pub use token_review::{TokenReviewClient, TokenReviewError};
 
 pub use client::is_conflict;
 pub use client::{
-    API_REQUEST_TIMEOUT, ClusterUidError, KubeClientError, Kubernetes, WATCH_TIMEOUT, client, cluster_uid,
+    API_REQUEST_TIMEOUT, ClusterUidError, KubeClientError, Kubernetes, WATCH_TIMEOUT, client, client_from,
+    cluster_uid, in_cluster_client,
 };
