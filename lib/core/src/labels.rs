@@ -14,6 +14,9 @@ pub const SLICE_SOURCE: &str = "multicluster.kubernetes.io/source-cluster";
 /// The label that names an EndpointSlice's manager.
 pub const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
+/// The label that selects a Gateway's objects and pods. Its value is the objects' name.
+pub const INGRESS_LABEL: &str = "sealane.dev/ingress";
+
 /// The Service annotation that overrides the gateways' external addresses.
 pub const GATEWAY_ADDRESS_ANNOTATION: &str = "sealane.dev/gateway-address";
 

@@ -93,7 +93,7 @@ fn refused_plaintext_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
     let is_sealane = |namespace: &str| namespace == NODE_PROXY || cluster.index.is_system(namespace);
     let plaintext = cluster
         .workloads()
-        .filter(|caller| !caller.calls_through_mesh() && !is_sealane(caller.namespace.as_str()));
+        .filter(|caller| !caller.calls_with_mtls() && !is_sealane(caller.namespace.as_str()));
     let plaintext: BTreeSet<_> =
         plaintext.map(|caller| (caller.namespace != cluster.namespace, &caller.name)).collect();
     let callers: TruncatedList = plaintext.into_iter().map(|(_, name)| name).collect();

@@ -15,7 +15,8 @@ use sealane_agent_model::index::{
     PodObject, WorkerError, service,
 };
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, IDENTITY_HEADER_PORTS, MANAGED_BY, MANAGER_NAME, MESH_LABEL, MeshMode, PROXY_CONTAINER,
+    CAPTURE_CONTAINER, IDENTITY_HEADER_PORTS, INGRESS_LABEL, MANAGED_BY, MANAGER_NAME, MESH_LABEL, MeshMode,
+    PROXY_CONTAINER,
 };
 use sealane_core::name::{ClusterName, Namespace, PodKey, ServiceName, TrustDomain};
 use serde::Deserialize;
@@ -75,9 +76,14 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// Whether its calls to meshed pods use mTLS.
+    /// Whether a sidecar or a worker captures its calls.
     pub(super) fn calls_through_mesh(&self) -> bool {
         self.proxy.as_ref().is_ok_and(|proxy| proxy.captures)
+    }
+
+    /// Whether it calls with an identity: through the mesh, or as the proxy of a Gateway.
+    pub(super) fn calls_with_mtls(&self) -> bool {
+        self.calls_through_mesh() || self.pod.labels.get(INGRESS_LABEL).is_some()
     }
 
     /// Whether meshed callers reach this port through the sidecar.
@@ -316,8 +322,8 @@ impl ClusterSnapshot {
 
     /// Each meshed workload with its possible mTLS callers. One side of each call is in the checked namespace.
     pub(super) fn meshed_calls(&self) -> impl Iterator<Item = (&Workload, Vec<&Workload>)> {
-        let all: Vec<_> = self.workloads().filter(|caller| caller.calls_through_mesh()).collect();
-        let own: Vec<_> = self.own_workloads().filter(|caller| caller.calls_through_mesh()).collect();
+        let all: Vec<_> = self.workloads().filter(|caller| caller.calls_with_mtls()).collect();
+        let own: Vec<_> = self.own_workloads().filter(|caller| caller.calls_with_mtls()).collect();
         let meshed = self.workloads().filter(|called| called.proxy.is_ok());
         meshed.map(move |called| {
             (called, if called.namespace == self.namespace { all.clone() } else { own.clone() })

@@ -273,6 +273,21 @@ fn deny_rule_refuses_the_named_callers_and_plaintext_ones() {
 }
 
 #[test]
+fn a_gateways_proxy_calls_with_its_identity() {
+    let mut cluster = shop();
+    let mut gateway = pod("shop", "sealane-ingress-public", json!([]));
+    gateway["metadata"]["labels"][MESH_LABEL] = json!("disabled");
+    gateway["metadata"]["labels"][sealane_core::labels::INGRESS_LABEL] = json!("sealane-ingress-public");
+    cluster.add_pod(&gateway).unwrap();
+    let rules = json!([{"identities": ["*/sa/web", "*/sa/cart", "*/sa/report"]}]);
+    let spec = json!({"podSelector": {"matchLabels": {"app": "cart"}}, "mtls": "Strict", "rules": rules});
+    cluster.add_access_policy(&policy("shop", spec)).unwrap();
+    let group = evaluate(&cluster).into_iter().find(|group| group.name == "access policies").unwrap();
+    let callers = group.checks.iter().map(|check| check.found.split_once(" from: ").unwrap().1);
+    assert_eq!(Vec::from_iter(callers), ["shop/sealane-ingress-public", "billing/cron"], "{group:#?}");
+}
+
+#[test]
 fn outbound_calls_and_plaintext_callers_are_checked() {
     let mut cluster = shop();
     cluster.add_access_policy(&policy("billing", json!({"rules": [{"identities": ["*/sa/web"]}]}))).unwrap();

@@ -12,14 +12,12 @@ use sealane_agent_ingress::output::Infrastructure;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::is_applied_by_agent;
 use sealane_agent_model::ingress::IngressState;
-use sealane_core::labels::{MANAGED_BY, MANAGER_NAME, MESH_LABEL};
+use sealane_core::labels::{INGRESS_LABEL, MANAGED_BY, MANAGER_NAME, MESH_LABEL};
 use sealane_ingress::config::HEALTH_PORT;
 use sealane_route::object::GATEWAY_GROUP;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The label that selects a Gateway's objects and pods. Its value is the objects' name.
-pub(super) const INGRESS_LABEL: &str = "sealane.dev/ingress";
 /// Labels and annotations with these prefixes control Sealane itself, so a Gateway cannot pass them on.
 const RESERVED_PREFIXES: [&str; 2] = ["sealane.dev/", "multicluster.kubernetes.io/"];
 const MAX_LABEL_VALUE_BYTES: usize = 63;
