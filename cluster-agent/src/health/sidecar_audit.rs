@@ -160,6 +160,7 @@ impl SidecarAudit {
                 };
                 let reason = match index.mesh_mode(key, pod) {
                     Ok(None | Some(MeshMode::Disabled | MeshMode::Node)) => return None,
+                    Ok(Some(_)) if index.is_enrolled(key, pod) => return None,
                     Ok(Some(_)) => reason.as_deref().unwrap_or(unseen).to_owned(),
                     Err(unknown) => unknown.to_string(),
                 };

@@ -20,10 +20,9 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
     let mut by_warning = BTreeMap::<(&Namespace, &str), TruncatedList>::new();
     let is_installed = index.node_proxy != NodeProxyInstallation::Absent;
     let is_ending = |pod: &PodInfo| pod.injection == PodInjectionState::Exempt;
-    for (key, pod) in index
-        .pods
-        .iter()
-        .filter(|(key, pod)| index.requests_node_mode(key, pod) && !is_ending(pod) && !pod.mesh.injected)
+    let needs_worker = |key, pod| index.requests_node_mode(key, pod) || index.is_enrolled(key, pod);
+    for (key, pod) in
+        index.pods.iter().filter(|(key, pod)| needs_worker(key, pod) && !is_ending(pod) && !pod.mesh.injected)
     {
         if is_installed
             && let Err(error) = ProxyOptions::parse(|name| index.inherited_annotation(key, pod, name))

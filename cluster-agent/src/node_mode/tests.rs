@@ -68,6 +68,27 @@ fn a_node_gets_only_its_own_enrolled_pods() {
 }
 
 #[test]
+fn a_pod_keeps_its_worker_until_a_pod_with_a_sidecar_replaces_it() {
+    let mut starting = waiting();
+    starting["metadata"] = json!({"annotations": {WORKER_ANNOTATION: "required"}});
+    let mut in_system = starting.clone();
+    in_system["metadata"]["labels"] = json!({"sealane.dev/mesh": "sidecar"});
+    let pods = [
+        ("shop/plain", "n1", json!({})),
+        ("shop/running", "n1", announced()),
+        ("kube-system/starting-dns", "n1", in_system),
+        ("shop/starting", "n1", starting),
+    ];
+    let enrolled = |label| {
+        let all = NodeAssignments::of(&index(label, &pods));
+        let enrolled = all.nodes.values().flatten().filter(|pod| pod.is_enrolled);
+        (Vec::from_iter(enrolled.map(|pod| pod.key.to_string())).join(" "), all.to_release.len())
+    };
+    assert_eq!(enrolled("sidecar"), ("shop/running shop/starting".to_owned(), 1));
+    assert_eq!(enrolled("disabled"), (String::new(), 3));
+}
+
+#[test]
 fn status_lists_unserved_pods_and_those_that_a_reboot_would_start_uncaptured() {
     let mut index = mixed_pods();
     let lines = |index: &ClusterIndex| {

@@ -199,20 +199,27 @@ impl PodInfo {
 }
 
 impl ClusterIndex {
-    /// Whether the labels ask the node proxy to serve a pod. It never serves the namespaces that it depends on to start.
+    /// Whether the labels ask the node proxy to serve a pod.
     #[must_use]
     pub fn requests_node_mode(&self, key: &PodKey, pod: &PodInfo) -> bool {
+        self.mesh_mode(key, pod) == Ok(Some(MeshMode::Node)) && self.allows_node_mode(key)
+    }
+
+    /// The node proxy never serves the namespaces that it depends on to start.
+    fn allows_node_mode(&self, key: &PodKey) -> bool {
         let namespace = key.namespace.as_str();
-        self.mesh_mode(key, pod) == Ok(Some(MeshMode::Node))
-            && !self.is_system(namespace)
-            && !["kube-system", NODE_PROXY].contains(&namespace)
+        !self.is_system(namespace) && !["kube-system", NODE_PROXY].contains(&namespace)
     }
 
     /// Whether the node proxy should serve a pod. A pod with a sidecar keeps that.
     #[must_use]
     pub fn is_enrolled(&self, key: &PodKey, pod: &PodInfo) -> bool {
-        // A label with a typing error must not take a pod out of the mesh.
-        let is_kept = pod.mesh.node.is_announced() && self.mesh_mode(key, pod).is_err();
+        // Neither a typing error in the label nor the switch to sidecars may take a pod out of the mesh. It gets its sidecar only
+        // when it is replaced.
+        let is_in_node_mode = pod.mesh.node.is_announced() || pod.mesh.node.requires_worker();
+        let is_kept = is_in_node_mode
+            && self.allows_node_mode(key)
+            && matches!(self.mesh_mode(key, pod), Ok(Some(MeshMode::Sidecar)) | Err(_));
         self.node_proxy != NodeProxyInstallation::Absent
             && (self.requests_node_mode(key, pod) || is_kept)
             && pod.no_worker_reason().is_none()
