@@ -112,6 +112,10 @@ async fn serve(agent: &Agent, resources: StartupResources, admin: &AdminState) -
     let reporter = handles.status_reporter(agent);
     admin.set_running(RunningAdminState { reporter: reporter.clone(), metrics: handles.metrics.clone() });
     state_disk::start(agent, handles, &platform, advertised)?;
+    if platform.is_in_cluster() {
+        let monitor = crate::health::cluster_dns::monitor_zone(handles.proxies.connection_stats.clone());
+        agent.tasks.spawn(agent.stop.clone().run_until_cancelled_owned(monitor));
+    }
 
     let import_addresses = sinks.import_addresses(agent, &platform)?;
     election.start(agent, &platform);

@@ -93,6 +93,7 @@ pub struct ProxyStatsCollector {
     ingress_findings: watch::Sender<Vec<ConfigFinding>>,
     foreign_reports: watch::Sender<Vec<ForeignReport>>,
     agent_disk: watch::Sender<Option<AgentDisk>>,
+    dns_zone_error: watch::Sender<Option<String>>,
     undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
 
@@ -223,6 +224,13 @@ impl ProxyStatsCollector {
         let is_failing = disk.write_error.is_some();
         let previous = self.agent_disk.send_replace(Some(disk));
         if previous.is_some_and(|disk| disk.write_error.is_some()) != is_failing {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Sets why the cluster's DNS server does not serve `clusterset.local`. A change is reported soon.
+    pub(crate) fn set_dns_zone_error(&self, error: Option<String>) {
+        if watch_ext::send_if_changed(&self.dns_zone_error, error) {
             self.urgent_changes.send_modify(|count| *count += 1);
         }
     }
@@ -387,7 +395,8 @@ impl SummarySources {
             },
         };
         let access = is_leader.then(|| self.access_summary(cached_view)).flatten();
-        ClusterHealthSummary { access, capabilities: Some(capabilities), ..summary }
+        let dns_zone_error = self.connection_stats.dns_zone_error.borrow().clone();
+        ClusterHealthSummary { access, dns_zone_error, capabilities: Some(capabilities), ..summary }
     }
 
     /// The view may not show another exporter, so the exports that seem to be alone are listed too, while there is room.

@@ -1,5 +1,6 @@
-//! Health checks: of this cluster's gateways, sidecars and pods, and of peer clusters.
+//! Health checks: of this cluster's gateways, sidecars, pods and DNS server, and of peer clusters.
 
+pub(crate) mod cluster_dns;
 pub mod gateways;
 pub mod peer_probe;
 pub(crate) mod proxy_reconnect;

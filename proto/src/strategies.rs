@@ -788,10 +788,22 @@ pub fn import() -> impl Strategy<Value = Import> {
             labels: spec.labels,
             annotations: spec.annotations,
             clusters,
+            headless: headless_of(&candidates).map(std::sync::Arc::new),
             candidates,
             unreached,
             routing,
         })
+}
+
+fn headless_of(candidates: &[Candidate]) -> Option<sealane_core::view::HeadlessEndpoints> {
+    let remote = candidates.iter().filter_map(|Candidate { cluster, path, .. }| {
+        let CandidateRoute::Direct { id, ports, .. } = path.clone() else { return None };
+        Some(sealane_core::view::RemoteEndpoint { cluster: cluster.clone(), id, ports })
+    });
+    (candidates.len() > 1).then(|| sealane_core::view::HeadlessEndpoints {
+        remote: remote.collect(),
+        unready: candidates.to_vec(),
+    })
 }
 
 fn export_status() -> impl Strategy<Value = ExportStatus> {

@@ -174,6 +174,7 @@ fn import(of: &LabCluster) -> Result<wire::ProxyItem> {
         clusters: BTreeSet::from([cluster.clone()]),
         candidates: vec![Candidate { draining: false, tier: Tier::Remote, cluster, path }],
         unreached: BTreeMap::new(),
+        headless: None,
         routing: None,
     };
     let gateway_port = wire::GatewayPort { port: 80, listen: GATEWAY_PORT.into(), endpoint: String::new() };

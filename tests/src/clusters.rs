@@ -49,7 +49,7 @@ use std::sync::{Arc, Mutex};
 
 pub use api::{ApiClient, NamespaceClient, ObjectKind};
 pub use image_cache::program_image;
-pub use images::PAUSE_IMAGE;
+pub use images::{PAUSE_IMAGE, database_image};
 pub use injection::fail_closed_injection;
 pub use isolation::{ISOLATION_NAMESPACE, PLAINTEXT_NODE_PORT};
 pub use loss::ClusterLossFixture;

@@ -19,6 +19,8 @@ mod conformance;
 mod control_plane;
 #[path = "kubernetes/crds.rs"]
 mod crds;
+#[path = "kubernetes/databases.rs"]
+mod databases;
 #[path = "kubernetes/dns.rs"]
 mod dns;
 #[path = "kubernetes/encodings.rs"]

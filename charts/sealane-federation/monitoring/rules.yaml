@@ -174,6 +174,17 @@ groups:
           description: >-
             Once a disk is full, its agent saves no changes. `sealane status` names the clusters, and the next step.
           runbook_url: docs/troubleshoot/problems.md#agent-disk-low
+      - alert: SealaneDnsZoneMissing
+        expr: >-
+          max(sealane_federation_problems{code="dns-zone-missing"}) > 0
+        for: 5m
+        labels: {severity: warning, code: dns-zone-missing}
+        annotations:
+          summary: >-
+            The DNS servers of {{ $value }} clusters do not serve clusterset.local
+          description: >-
+            Calls to the names of imports fail there. `sealane status` names the clusters, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#dns-zone-missing
       - alert: SealaneViewsOutdated
         expr: >-
           max(sealane_federation_problems{code="view-outdated"}) > 0

@@ -44,7 +44,7 @@ Examples:
 
 The exit code is 1 if a check fails. Warnings and notes do not change it.
 
-To test a call, a proxy of the calling cluster opens a connection to the service's application, through the routes and \
+To test a call, the agent of a Kubernetes cluster resolves the service's name, and a proxy of the calling cluster opens a connection to the service's application, through the routes and \
 policies that apply. The proxy sends no request, unless you give --http. Even if this test call succeeds, the check fails if \
 real calls from that cluster to the service are failing. If they have moved to another cluster and succeed there, the check \
 passes with a warning. Testing a call needs the certificate of an operator or an administrator.";
@@ -133,12 +133,6 @@ pub struct PreflightArgs {
     pub reach: Vec<EgressTarget>,
 }
 
-impl PreflightArgs {
-    fn names_cluster(&self) -> bool {
-        self.access.kubeconfig.is_some() || self.access.kube_context.is_some()
-    }
-}
-
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected HOST:PORT, such as s1.example.org:7443")]
 struct InvalidReachAddress;
@@ -159,9 +153,9 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     if let Some(namespace) = mesh {
         return CheckReport::new(mesh::groups(&before.access, namespace, mesh_mode).await?).print(format);
     }
-    ensure!(pre || !before.names_cluster(), "--kubeconfig and --kube-context require --pre or --mesh");
+    ensure!(pre || !before.access.names_cluster(), "--kubeconfig and --kube-context require --pre or --mesh");
     if pre {
-        let names_cluster = before.names_cluster();
+        let names_cluster = before.access.names_cluster();
         let mut groups = if names_cluster { cluster::groups(&before.access).await } else { Vec::new() };
         groups.extend(host::groups(&before.listen, &before.reach, !names_cluster).await);
         return CheckReport::new(groups).print(format);

@@ -36,6 +36,8 @@ struct ClusterAddOutput {
     reached: Vec<String>,
     /// Why other clusters cannot call the new cluster; `null` if they can, or if it has no gateways.
     uncalled: Option<NotCallableReason>,
+    /// What the user must do so that the cluster resolves `clusterset.local`; `null` if it does.
+    dns_step: Option<String>,
 }
 
 /// Adds a cluster, and waits until its agent and gateways are ready and probes pass to another cluster's gateways. Probes
@@ -112,8 +114,8 @@ pub(super) async fn run(
         .await?;
     }
     // Configure DNS before waiting for the gateways: a DNS server may take two minutes to reload.
-    step("configure the cluster's DNS for clusterset.local", dns_setup::configure_dns(&cluster, context))
-        .await?;
+    let dns_step =
+        step("configure the cluster's DNS for clusterset.local", dns_setup::configure_dns(context)).await?;
     let (reached, not_callable) =
         start_gateways(servers, &cluster, args, platform.registration_timeout()).await?;
     let overlap = cidr_overlap::find(servers, &added.cluster, args.network.as_ref());
@@ -123,7 +125,7 @@ pub(super) async fn run(
     let JoinValues { cluster, federation, trust_domain, .. } = added;
     output::print(
         format,
-        &ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable },
+        &ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable, dns_step },
         text,
     )
 }
@@ -314,7 +316,8 @@ fn merge_values(overlay: Value, values: &mut Value) {
 }
 
 fn text(joined: &ClusterAddOutput) -> String {
-    let ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable } = joined;
+    let ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable, dns_step } =
+        joined;
     let others = reached.join(", ");
     let directions = match not_callable {
         _ if reached.is_empty() => String::new(),
@@ -322,8 +325,9 @@ fn text(joined: &ClusterAddOutput) -> String {
         Some(_) => format!(" It can call others: probes pass from its gateways to those of: {others}."),
     };
     let not_callable = not_callable.map(|why| format!(" {why}.")).unwrap_or_default();
+    let dns_step = dns_step.as_ref().map(|step| format!("\n\n{step}")).unwrap_or_default();
     format!(
-        "Cluster {cluster} is a member of the federation {federation}, with the trust domain {trust_domain}.{directions}{not_callable}"
+        "Cluster {cluster} is a member of the federation {federation}, with the trust domain {trust_domain}.{directions}{not_callable}{dns_step}"
     )
 }
 
@@ -362,7 +366,14 @@ mod tests {
         let joined = |reached: &[&str], not_callable| {
             let reached = reached.iter().map(|name| (*name).to_owned()).collect();
             let [cluster, federation, trust_domain] = ["west", "07", "west.fed"].map(str::to_owned);
-            text(&ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable })
+            text(&ClusterAddOutput {
+                cluster,
+                federation,
+                trust_domain,
+                reached,
+                uncalled: not_callable,
+                dns_step: None,
+            })
         };
         let first = "Cluster west is a member of the federation 07, with the trust domain west.fed.";
         assert_eq!(joined(&[], None), first);

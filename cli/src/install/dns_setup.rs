@@ -3,48 +3,34 @@
 
 use crate::dns::{Distribution, DnsCluster as Dns, DnsPlan};
 use crate::k8s::KubeconfigArgs;
-use crate::k8s::tools::{KubectlCluster, NAMESPACE};
-use anyhow::{Context, Result};
+use crate::k8s::tools::NAMESPACE;
+use anyhow::Result;
 use sealane_client::output::print_progress;
 use sealane_core::name::Namespace;
-use std::io::Write;
-use tempfile::NamedTempFile;
 
-/// Makes `clusterset.local` names resolve in the cluster, or prints what the user must configure.
-pub(super) async fn configure_dns(cluster: &KubectlCluster, context: &str) -> Result<()> {
-    let (dns, plan) = match plan_dns(cluster, context).await {
+/// Makes `clusterset.local` names resolve in the cluster. Returns what the user must do instead, if anything.
+pub(super) async fn configure_dns(context: &str) -> Result<Option<String>> {
+    let (dns, plan) = match plan_dns(context).await {
         Ok(found) => found,
         // Do not fail the installation: a cluster with an unsupported DNS server is still a member.
-        Err(why) => {
-            print_progress(&manual_step_message(context, Some(&why)));
-            return Ok(());
-        }
+        Err(why) => return Ok(Some(manual_step_message(context, Some(&why)))),
     };
-    if is_self_managed(plan.cluster) {
+    let needs_user = if is_self_managed(plan.cluster) {
         let made = dns.apply(None).await?;
-        notes(&made, context).iter().for_each(|line| print_progress(line));
-    } else if !plan.changes.is_empty() || !plan.by_hand.is_empty() {
-        print_progress(&manual_step_message(context, None));
-    }
-    Ok(())
+        made.notes.iter().for_each(|note| print_progress(&format!("  {note}")));
+        !made.by_hand.is_empty()
+    } else {
+        !plan.changes.is_empty() || !plan.by_hand.is_empty()
+    };
+    Ok(needs_user.then(|| manual_step_message(context, None)))
 }
 
 /// Connects to the cluster, and plans its DNS changes.
-async fn plan_dns(cluster: &KubectlCluster, context: &str) -> Result<(Dns, DnsPlan)> {
-    let file = kubeconfig(cluster).await?;
-    let access =
-        KubeconfigArgs { kubeconfig: Some(file.path().to_owned()), kube_context: Some(context.to_owned()) };
+async fn plan_dns(context: &str) -> Result<(Dns, DnsPlan)> {
+    let access = KubeconfigArgs { kubeconfig: None, kube_context: Some(context.to_owned()) };
     let dns = Dns::new(access.client().await?, Namespace::parse(NAMESPACE)?);
     let plan = dns.plan(None).await?;
     Ok((dns, plan))
-}
-
-/// Writes the cluster's kubeconfig to one private file. The user's kubeconfig may be spread over several files.
-async fn kubeconfig(cluster: &KubectlCluster) -> Result<NamedTempFile> {
-    let text = cluster.kubectl(&["config", "view", "--raw", "--minify", "--flatten"], b"").await?;
-    let mut file = NamedTempFile::new().context("cannot create a temporary file for the kubeconfig")?;
-    file.write_all(text.as_bytes()).context("cannot write a temporary file for the kubeconfig")?;
-    Ok(file)
 }
 
 /// Whether changes to the DNS server's configuration persist on this distribution. Managed cloud platforms overwrite them.
@@ -56,21 +42,14 @@ fn is_self_managed(distribution: Distribution) -> bool {
 fn manual_step_message(context: &str, why: Option<&anyhow::Error>) -> String {
     let why = why.map(|why| format!(" ({why:#})")).unwrap_or_default();
     format!(
-        "  pods of this cluster cannot resolve clusterset.local yet{why}: `sealane dns plan --kube-context \
-         {context}` shows what to configure"
+        "Pods of this cluster cannot resolve clusterset.local yet{why}: `sealane dns plan --kube-context \
+         {context}` shows what to configure."
     )
-}
-
-/// The notes to print after the changes were applied.
-fn notes(plan: &DnsPlan, context: &str) -> Vec<String> {
-    let by_hand = (!plan.by_hand.is_empty()).then(|| manual_step_message(context, None));
-    plan.notes.iter().map(|note| format!("  {note}")).chain(by_hand).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dns::ManualSetting;
 
     #[test]
     fn only_self_managed_dns_is_changed() {
@@ -80,20 +59,10 @@ mod tests {
     }
 
     #[test]
-    fn manual_steps_are_printed() {
-        let mut plan = DnsPlan {
-            cluster: Distribution::Kubeadm,
-            server: "CoreDNS 1.12.2".to_owned(),
-            changes: Vec::new(),
-            by_hand: Vec::new(),
-            notes: vec!["wait".to_owned()],
-        };
-        assert_eq!(notes(&plan, "east"), ["  wait"]);
-        plan.by_hand.push(ManualSetting { place: "there".to_owned(), text: "this".to_owned() });
-        assert_eq!(notes(&plan, "east"), ["  wait".to_owned(), manual_step_message("east", None)]);
+    fn the_manual_step_names_the_cause_and_the_command() {
         let why = anyhow::anyhow!("no CoreDNS");
         assert!(manual_step_message("east", Some(&why)).starts_with(
-            "  pods of this cluster cannot resolve clusterset.local yet (no CoreDNS): `sealane dns plan \
+            "Pods of this cluster cannot resolve clusterset.local yet (no CoreDNS): `sealane dns plan \
              --kube-context east`"
         ));
     }

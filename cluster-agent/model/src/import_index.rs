@@ -31,7 +31,7 @@ fn addresses(config: &SharedProxyConfig, service: &ServiceKey) -> BTreeSet<IpAdd
     let is_remote =
         |candidate: &&Candidate| config.peers.get(&candidate.cluster).is_none_or(|peer| !peer.own);
     let endpoints =
-        import.import.candidates.iter().filter(is_remote).filter_map(|candidate| match candidate.path {
+        import.import.endpoint_routes().filter(is_remote).filter_map(|candidate| match candidate.path {
             CandidateRoute::Direct { address, .. } => (address != EXIT_ADDRESS).then_some(address),
             CandidateRoute::Gateway { .. } => None,
         });

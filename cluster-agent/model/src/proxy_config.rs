@@ -153,6 +153,8 @@ pub struct InboundService {
     pub ports: Vec<InboundPort>,
     /// The clusters whose workloads may connect, including this one.
     pub importers: BTreeSet<ClusterName>,
+    /// Whether the service is headless. A call that names an endpoint then reaches it also while it is not ready.
+    pub is_headless: bool,
     /// Whether the service's owner disabled proxy sessions.
     pub without_sessions: bool,
     /// The patterns of the foreign SPIFFE IDs that may connect.

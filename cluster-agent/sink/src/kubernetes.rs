@@ -460,6 +460,10 @@ impl KubernetesSink {
     fn update_open_ports(&mut self) {
         let now = self.inputs.listening.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.plan_context.gateways.listening, now.clone());
+        if before.is_empty() != now.is_empty() {
+            // The condition of a headless import says whether this cluster lacks a gateway, even if it has no gateway port.
+            self.reconciler.requeue_headless();
+        }
         if self.plan_context.gateways.trusting && before.keys().ne(now.keys()) {
             // Shortly after this replica begins to write, gateways listed in EndpointSlices are kept while they are ready.
             // So a change in the ready gateways affects every service with gateway ports.

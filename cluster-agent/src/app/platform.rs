@@ -173,6 +173,11 @@ impl AgentPlatform {
         self.pod().map(|pod| AgentEventRecorder::new(client.clone(), pod))
     }
 
+    /// Whether this process runs in a pod of its cluster, and so uses the cluster's DNS server.
+    pub(super) fn is_in_cluster(&self) -> bool {
+        matches!(self, AgentPlatform::Kubernetes { args, .. } if args.kubeconfig.is_none())
+    }
+
     /// The pod of this process, assuming that it is named like the replica.
     pub(super) fn pod(&self) -> Option<PodKey> {
         let AgentPlatform::Kubernetes { args, .. } = self else { return None };

@@ -207,6 +207,7 @@ fn query_handler(agent: &Agent, handles: &Handles, platform: &AgentPlatform) -> 
     let Handles { proxies, config, .. } = handles;
     QueryHandler::new(proxies.registry.clone())
         .with_callers(proxies.connection_stats.clone())
+        .with_name_step(platform.is_in_cluster())
         .with_taps(agent.args.telemetry.allow_tap.then(|| proxies.connection_stats.clone()))
         .with_routes(RouteQuerySources {
             lists: ListSources {

@@ -18,7 +18,7 @@ use sealane_proto::Wire;
 use sealane_route::redact::ConfigSharing;
 use std::cmp::Reverse;
 
-/// The bytes of a summary that are reserved for the traffic totals, the agent's error, the version and the counts.
+/// The bytes of a summary that are reserved for the traffic totals, the agent's and the DNS server's error, the version and the counts.
 const RESERVED_BYTES: usize = 1_500;
 /// The byte budget of each section of a summary. Unused bytes go to later sections.
 const MAX_AGENT_DISK_BYTES: usize = 2 * 1024;

@@ -81,45 +81,41 @@ impl ZoneEntry {
 /// of a headless service choose for themselves.
 fn instances(outbound: &OutboundService) -> Vec<HeadlessInstance> {
     let mut found: BTreeMap<(&ClusterName, String), HeadlessInstance> = BTreeMap::new();
-    for candidate in &outbound.import.candidates {
-        for (host, address, ports) in reachable_endpoints(outbound, &candidate.path) {
-            let instance =
-                found.entry((&candidate.cluster, host.clone())).or_insert_with(|| HeadlessInstance {
-                    cluster: candidate.cluster.clone(),
-                    host,
-                    addresses: Vec::new(),
-                    ports: BTreeMap::new(),
-                });
-            if !instance.addresses.contains(&address) {
-                instance.addresses.push(address);
-            }
-            instance.ports.extend(ports);
+    for (cluster, hostname, address, ports) in direct_endpoints(outbound).chain(remote_endpoints(outbound)) {
+        let host = host(hostname, address);
+        let instance = found.entry((cluster, host.clone())).or_insert_with(|| HeadlessInstance {
+            cluster: cluster.clone(),
+            host,
+            addresses: Vec::new(),
+            ports: BTreeMap::new(),
+        });
+        if !instance.addresses.contains(&address) {
+            instance.addresses.push(address);
         }
+        instance.ports.extend(ports);
     }
     found.into_values().collect()
 }
 
-/// The hostname, local address and ports of each endpoint behind `path` that has an address in this cluster's network.
-fn reachable_endpoints(
-    outbound: &OutboundService,
-    path: &CandidateRoute,
-) -> Vec<(String, IpAddr, BTreeMap<PortName, u16>)> {
-    match path {
-        CandidateRoute::Direct { address, ports, hostname, .. } => {
-            vec![(host(hostname.as_ref(), *address), *address, ports.clone())]
-        }
-        CandidateRoute::Gateway { endpoints, weights, .. } => {
-            // Gateways forward only TCP.
-            let carried = |port: &&Port| port.protocol == Protocol::Tcp && weights.contains_key(&port.name);
-            let ports = outbound.import.ports.iter().filter(carried);
-            let ports: BTreeMap<PortName, u16> = ports.map(|port| (port.name.clone(), port.port)).collect();
-            let instances = endpoints.iter().filter_map(|(id, hostname)| {
-                let address = *outbound.instances.get(id)?;
-                Some((host(hostname.as_ref(), address), address, ports.clone()))
-            });
-            instances.collect()
-        }
-    }
+/// An endpoint's cluster and hostname, and the address and the ports that this cluster's clients dial.
+type DialledEndpoint<'a> = (&'a ClusterName, Option<&'a Hostname>, IpAddr, BTreeMap<PortName, u16>);
+
+fn direct_endpoints(outbound: &OutboundService) -> impl Iterator<Item = DialledEndpoint<'_>> {
+    outbound.import.candidates.iter().filter_map(|candidate| {
+        let CandidateRoute::Direct { address, ports, hostname, .. } = &candidate.path else { return None };
+        Some((&candidate.cluster, hostname.as_ref(), *address, ports.clone()))
+    })
+}
+
+fn remote_endpoints(outbound: &OutboundService) -> impl Iterator<Item = DialledEndpoint<'_>> {
+    outbound.import.remote_instances().into_iter().filter_map(|(id, instance)| {
+        Some((
+            instance.cluster,
+            instance.ready?.hostname,
+            *outbound.instances.get(id)?,
+            instance.dialled_ports(),
+        ))
+    })
 }
 
 fn host(hostname: Option<&Hostname>, address: IpAddr) -> String {

@@ -6,9 +6,11 @@
 
 use super::tap;
 use crate::connection_stats::ProxyStatsCollector;
+use crate::health::cluster_dns;
 use crate::proxy_api::registry::ProxyRegistry;
 use crate::route_queries::RouteQuerySources;
 use futures::stream::{self, StreamExt};
+use sealane_core::name::ServiceKey;
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
 use sealane_proto::convert::field;
@@ -49,6 +51,8 @@ pub struct QueryHandler {
     taps: Option<ProxyStatsCollector>,
     /// Knows the callers of each service, whose proxies make its test calls.
     stats: ProxyStatsCollector,
+    /// Whether a test call begins with a query of the cluster's DNS server.
+    has_name_step: bool,
     permits: Arc<Semaphore>,
 }
 
@@ -61,6 +65,7 @@ impl QueryHandler {
             routes: None,
             taps: None,
             stats: ProxyStatsCollector::default(),
+            has_name_step: false,
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
         }
     }
@@ -69,6 +74,12 @@ impl QueryHandler {
     #[must_use]
     pub fn with_callers(self, stats: ProxyStatsCollector) -> Self {
         QueryHandler { stats, ..self }
+    }
+
+    /// Sets whether a test call begins with the import's name. It needs [`Self::with_routes`].
+    #[must_use]
+    pub fn with_name_step(self, has_name_step: bool) -> Self {
+        QueryHandler { has_name_step, ..self }
     }
 
     /// Allows taps if `stats` is set.
@@ -128,14 +139,15 @@ impl QueryHandler {
                     }
                     proxy => {
                         let proxy = proxy.to_owned();
-                        self.forward_to_proxy(Some(&proxy), ask, reply).await
+                        self.forward_to_proxy(&proxy, ask, reply).await
                     }
                 }
             }
             Some(Asked::Call(call)) => {
                 tracing::info!(by, "a test call from a proxy of this cluster was requested");
                 let proxy = Some(call.proxy.clone()).filter(|proxy| !proxy.is_empty());
-                self.forward_to_proxy(proxy.as_deref(), ask, reply).await
+                let service = field::required(call.service.clone(), "service").ok();
+                send(reply, self.test_call(proxy.as_deref(), service, ask).await).await
             }
             Some(Asked::Routes(query)) => {
                 let kind =
@@ -157,20 +169,35 @@ impl QueryHandler {
         }
     }
 
+    /// Has a proxy make a test call, and resolves the service's name meanwhile.
+    async fn test_call(&self, proxy: Option<&str>, service: Option<ServiceKey>, ask: Ask) -> Answer {
+        let number = ask.number;
+        let callers = service.as_ref().map(|service| self.stats.callers_of(service)).unwrap_or_default();
+        let call = async {
+            next_part(&mut self.proxies.query(proxy, &callers, ask)?, Instant::now() + PROXY_QUERY_TIMEOUT)
+                .await
+        };
+        let name = async {
+            let common = self.routes.as_ref().filter(|_| self.has_name_step)?.common.borrow().clone()?;
+            cluster_dns::resolve_step(common.outbound.get(service.as_ref()?)?).await
+        };
+        let (answer, name) = tokio::join!(call, name);
+        let mut answer = answer.unwrap_or_else(|why| refused(number, why));
+        if let (Some(Said::Hops(steps)), Some(name)) = (&mut answer.kind, name) {
+            steps.hops.insert(0, name);
+        }
+        Answer { more: false, ..answer }
+    }
+
     /// Forwards the query to a proxy and relays its answer.
     async fn forward_to_proxy(
         &self,
-        proxy: Option<&str>,
+        proxy: &str,
         ask: Ask,
         reply: &mpsc::Sender<Answer>,
     ) -> Result<(), ReceiverClosed> {
         let number = ask.number;
-        let service = match &ask.kind {
-            Some(Asked::Call(call)) => field::required(call.service.clone(), "service").ok(),
-            _ => None,
-        };
-        let callers = service.map(|service| self.stats.callers_of(&service)).unwrap_or_default();
-        let why = match self.proxies.query(proxy, &callers, ask) {
+        let why = match self.proxies.query(Some(proxy), &Default::default(), ask) {
             Err(why) => why,
             Ok(mut answers) => {
                 match relay(&mut answers, Instant::now() + PROXY_QUERY_TIMEOUT, reply).await? {

@@ -283,6 +283,7 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
             .map(|one| size_of_val(one) + NAME_OVERHEAD_BYTES + one.message.len())
             .sum::<usize>()
         + summary.version.len()
+        + summary.dns_zone_error.as_ref().map_or(0, String::len)
         + summary
             .agent_disks
             .iter()

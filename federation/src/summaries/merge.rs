@@ -81,6 +81,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
             .collect(),
         agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
         agent_disks: agent_disks(&pieces),
+        dns_zone_error: pieces.iter().find_map(|piece| piece.summary.dns_zone_error.clone()),
         // Only the leader reports it. While leadership moves, the newest report counts.
         access: pieces.iter().find_map(|piece| piece.summary.access.clone()),
         capabilities: capabilities(&pieces),

@@ -3,8 +3,10 @@
 //!
 //! A view is a map of independent items. A delta is therefore a set of items, and its cost scales with the change.
 
+mod headless;
 mod unreached;
 
+pub use headless::{HeadlessEndpoints, InstancePort, ReadyInstance, RemoteEndpoint, RemoteInstance};
 pub use unreached::UnreachableReason;
 
 use crate::identity::{ClusterId, SpiffeId};
@@ -81,6 +83,8 @@ pub struct Import {
     pub unreached: BTreeMap<ClusterName, UnreachableReason>,
     /// The routes and the TrafficPolicy that are in force.
     pub routing: Option<Arc<FederatedRouting>>,
+    /// Set for a headless import that has endpoints in other networks, or unready ones in other clusters.
+    pub headless: Option<Arc<HeadlessEndpoints>>,
 }
 
 impl Import {

@@ -13,6 +13,7 @@ mod config;
 mod context;
 mod copies;
 mod detect;
+mod dns;
 mod egress;
 mod exports;
 mod failovers;
@@ -261,6 +262,8 @@ codes! {
     AgentDuplicate = "agent-duplicate",
     /// An agent cannot apply its view, or has an outdated one.
     ViewOutdated = "view-outdated",
+    /// A cluster's DNS server does not serve the zone `clusterset.local`.
+    DnsZoneMissing = "dns-zone-missing",
     /// Agents or proxies cannot follow the drain of a cluster.
     DrainIncomplete = "drain-incomplete",
     /// Agents or proxies cannot enforce the identity grant of a cluster.

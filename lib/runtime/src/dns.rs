@@ -8,9 +8,11 @@ mod response;
 #[cfg(test)]
 mod tests;
 pub mod transport;
+mod zone;
 
 pub use client::{DnsClient, ResolveError, ResponseObserver};
 pub use response::DnsResponse;
+pub use zone::{ZoneNotServed, probe_zone};
 
 use crate::env::env_var;
 use crate::error_text::describe_dns_error;

@@ -92,6 +92,7 @@ impl Wire for ClusterHealthSummary {
             data_path: self.data_path.as_ref().map(Wire::to_wire),
             agent_errors: self.agent_errors.clone(),
             agent_disks: to_list(&self.agent_disks),
+            dns_zone_error: self.dns_zone_error.clone(),
             foreign: to_list(&self.foreign),
             access: self.access.as_ref().map(Wire::to_wire),
             capabilities: self.capabilities.as_ref().map(Wire::to_wire),
@@ -157,6 +158,7 @@ impl Wire for ClusterHealthSummary {
             data_path,
             connection_dependencies: list(dependencies, "connection_dependencies")?,
             agent_disks: list(m.agent_disks, "agent_disks")?,
+            dns_zone_error: m.dns_zone_error.map(|error| text(error, "dns_zone_error")).transpose()?,
             agent_errors: m
                 .agent_errors
                 .into_iter()

@@ -12,8 +12,8 @@ use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{InternalTrafficPolicy, ServiceType, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, PortName};
 use sealane_core::view::{
-    Candidate, CandidateRoute, Conflict, ConflictField, ExportStatus, Import, Peer, Standing,
-    TlsTerminationCounts, UnreachableReason, ViewItem, ViewKey,
+    Candidate, CandidateRoute, Conflict, ConflictField, ExportStatus, HeadlessEndpoints, Import, Peer,
+    RemoteEndpoint, Standing, TlsTerminationCounts, UnreachableReason, ViewItem, ViewKey,
 };
 use std::sync::Arc;
 
@@ -104,10 +104,7 @@ impl Wire for Import {
     type Message = wire::Import;
 
     fn to_wire(&self) -> wire::Import {
-        let candidates = |draining| {
-            let such = self.candidates.iter().filter(move |candidate| candidate.draining == draining);
-            such.map(Wire::to_wire).collect()
-        };
+        let [candidates, draining] = to_candidates(&self.candidates);
         wire::Import {
             service: Some(self.service.to_wire()),
             service_type: self.service_type.to_number(),
@@ -120,17 +117,15 @@ impl Wire for Import {
             labels: self.labels.clone(),
             annotations: self.annotations.clone(),
             clusters: texts(&self.clusters),
-            candidates: candidates(false),
+            candidates,
             unreached: self.unreached.iter().map(to_unreached).collect(),
-            draining: candidates(true),
+            draining,
+            headless: self.headless.as_deref().map(Wire::to_wire),
             routing: self.routing.as_deref().map(Wire::to_wire),
         }
     }
 
     fn from_wire(m: wire::Import) -> Result<Self, InvalidMessage> {
-        let mut candidates: Vec<Candidate> = list(m.candidates, "candidates")?;
-        let draining: Vec<Candidate> = list(m.draining, "draining")?;
-        candidates.extend(draining.into_iter().map(|candidate| Candidate { draining: true, ..candidate }));
         Ok(Import {
             service: required(m.service, "service")?,
             service_type: ServiceType::from_number(m.service_type, "service_type")?,
@@ -146,9 +141,59 @@ impl Wire for Import {
             labels: m.labels,
             annotations: m.annotations,
             clusters: names(&m.clusters, "clusters")?,
-            candidates,
+            candidates: candidates((m.candidates, "candidates"), (m.draining, "draining"))?,
+            headless: optional(m.headless, "headless")?.map(Arc::new),
             unreached: map(m.unreached.iter().map(unreached), "unreached")?,
             routing: super::field::optional(m.routing, "routing")?.map(Arc::new),
+        })
+    }
+}
+
+/// The candidates that are not draining, and those that are.
+fn to_candidates(all: &[Candidate]) -> [Vec<wire::Candidate>; 2] {
+    [false, true].map(|draining| all.iter().filter(|it| it.draining == draining).map(Wire::to_wire).collect())
+}
+
+/// Joins the lists of [`to_candidates`]. Each comes with the name of its field.
+fn candidates(
+    (ready, ready_field): (Vec<wire::Candidate>, &str),
+    (draining, draining_field): (Vec<wire::Candidate>, &str),
+) -> Result<Vec<Candidate>, InvalidMessage> {
+    let mut all: Vec<Candidate> = list(ready, ready_field)?;
+    let draining: Vec<Candidate> = list(draining, draining_field)?;
+    all.extend(draining.into_iter().map(|candidate| Candidate { draining: true, ..candidate }));
+    Ok(all)
+}
+
+impl Wire for HeadlessEndpoints {
+    type Message = wire::HeadlessEndpoints;
+
+    fn to_wire(&self) -> wire::HeadlessEndpoints {
+        let [unready, unready_draining] = to_candidates(&self.unready);
+        wire::HeadlessEndpoints { remote: to_list(&self.remote), unready, unready_draining }
+    }
+
+    fn from_wire(m: wire::HeadlessEndpoints) -> Result<Self, InvalidMessage> {
+        Ok(HeadlessEndpoints {
+            remote: list(m.remote, "remote")?,
+            unready: candidates((m.unready, "unready"), (m.unready_draining, "unready_draining"))?,
+        })
+    }
+}
+
+impl Wire for RemoteEndpoint {
+    type Message = wire::RemoteEndpoint;
+
+    fn to_wire(&self) -> wire::RemoteEndpoint {
+        let RemoteEndpoint { cluster, id, ports } = self;
+        wire::RemoteEndpoint { cluster: cluster.to_string(), id: id.to_string(), ports: to_targets(ports) }
+    }
+
+    fn from_wire(m: wire::RemoteEndpoint) -> Result<Self, InvalidMessage> {
+        Ok(RemoteEndpoint {
+            cluster: name(&m.cluster, "cluster")?,
+            id: name(&m.id, "id")?,
+            ports: targets(&m.ports, "ports")?,
         })
     }
 }

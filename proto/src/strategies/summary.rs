@@ -345,6 +345,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 capabilities: (more_proxies % 3 != 1).then(|| capabilities_of(&proxies, &traffic)),
                 outside: (more_proxies % 3 != 0).then(|| outside_of(&requests)),
                 requests,
+                dns_zone_error: agent_errors.first().cloned(),
                 agent_errors,
                 agent_disks,
                 foreign,

@@ -24,7 +24,7 @@ use crate::balance::hello_limit::ClientHelloLimiter;
 use crate::config::advised_ports::AdvisedPorts;
 use crate::config::cluster_addresses::ClusterAddresses;
 use crate::config::snapshot::address_index::AddressIndex;
-use crate::config::snapshot::imports::{ImportEntry, ImportTable};
+use crate::config::snapshot::imports::{FormerEndpoints, ImportEntry, ImportTable};
 use crate::config::snapshot::local::{AuthorizerService, LocalDestination, MeshConfig};
 use crate::config::snapshot::{Backend, ConfigSnapshot, ForeignInbound, InboundConfig};
 use crate::tls;
@@ -77,6 +77,7 @@ pub(crate) struct SnapshotBuilder {
     inbound: OrdMap<ServiceKey, Arc<InboundConfig>>,
     by_socket: OrdMap<SocketAddr, ServiceKey>,
     by_endpoint_address: AddressIndex,
+    former_endpoints: FormerEndpoints,
     mesh_item: Option<MeshItem>,
     mesh: Option<Arc<MeshConfig>>,
     local_items: BTreeMap<IpAddr, LocalItem>,
@@ -130,6 +131,7 @@ impl SnapshotBuilder {
             inbound: OrdMap::new(),
             by_socket: OrdMap::new(),
             by_endpoint_address: AddressIndex::default(),
+            former_endpoints: FormerEndpoints::new(),
             mesh_item: None,
             mesh: None,
             local_items: BTreeMap::new(),
@@ -463,6 +465,7 @@ impl SnapshotBuilder {
             authorizers: self.authorizers.clone(),
             ingress: self.ingress.as_ref().map(|built| Arc::clone(&built.snapshot)),
             by_endpoint_address: self.by_endpoint_address.clone(),
+            former_endpoints: self.former_endpoints.clone(),
             can_look_up: self.can_look_up && !self.keeps_last_mesh,
             reconnect_deadline: Some(self.reconnect_deadline),
         }
@@ -492,6 +495,7 @@ impl SnapshotBuilder {
             endpoint_lists: Default::default(),
             service: Some(item.service.clone()),
             is_local: false,
+            is_headless: item.is_headless,
             missing_policy: item.missing_policy().map(Arc::from),
             importers: item.importers.clone(),
             ports,

@@ -90,6 +90,8 @@ pub(crate) struct InboundItem {
     pub(crate) ports: BTreeMap<u16, Vec<TargetItem>>,
     /// The clusters that may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
+    /// Whether the service is headless.
+    pub(crate) is_headless: bool,
     /// Whether callers may multiplex their connections over HTTP/2 sessions.
     pub(crate) multiplex_mode: MultiplexMode,
     /// The patterns of the foreign identities that may call the service.
@@ -443,6 +445,7 @@ fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMes
         service: service.clone(),
         ports,
         importers,
+        is_headless: message.headless,
         multiplex_mode,
         foreign_callers,
         http2_ports,

@@ -107,6 +107,8 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) ingress: Option<Arc<ingress::IngressSnapshot>>,
     /// The imports that have an endpoint at each application address. Empty unless the pod is meshed.
     pub(crate) by_endpoint_address: AddressIndex,
+    /// The endpoints of imports that have left the mesh. Only open HTTP connections use them, in plaintext.
+    pub(crate) former_endpoints: imports::FormerEndpoints,
     /// Whether the proxy is connected to an agent that answers lookups.
     pub(crate) can_look_up: bool,
     /// Until this time, a lookup waits for the agent to reconnect instead of failing at once.
@@ -488,6 +490,8 @@ pub(crate) struct InboundConfig {
     pub(crate) multiplex_mode: MultiplexMode,
     /// Set if the export names foreign callers.
     pub(crate) foreign: Option<ForeignInbound>,
+    /// Whether a call that names an endpoint reaches it also while it is not ready, as a call to a pod's address does.
+    pub(crate) is_headless: bool,
     /// The ready endpoints of each port. They are listed at the first use, and shared by all callers that watch them.
     pub(crate) endpoint_lists: OnceLock<BTreeMap<u16, EndpointList>>,
 }

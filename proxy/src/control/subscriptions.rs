@@ -82,7 +82,10 @@ pub(super) fn record_answers(subscriptions: &Subscriptions, change: &mut ConfigD
         .retain(|key| !matches!(key, ConfigKey::Local(address) if !subscriptions.begin_delete(*address)));
     for (_, item, _) in &change.upserts {
         if let ConfigItem::Local(address, item) = item {
-            subscriptions.record_answer(*address, !matches!(item, LocalItem::Unmeshed { .. }));
+            subscriptions.record_answer(
+                *address,
+                !matches!(item, LocalItem::Unmeshed { .. } | LocalItem::UnmeshedPod(_)),
+            );
         }
     }
 }

@@ -146,7 +146,10 @@ fn service(snapshot: &ConfigSnapshot, target: SniTarget) -> Result<InboundRoute,
         return Err(RouteError::MissingPolicy(service, Arc::clone(policy)));
     }
     let Some(backends) = inbound.ports.get(&port) else { return Err(RouteError::NoPort(service, port)) };
-    let is_eligible = |p: &&Arc<Backend>| p.ready && endpoint.as_ref().is_none_or(|e| *e == p.endpoint);
+    let is_eligible = |backend: &&Arc<Backend>| match &endpoint {
+        Some(named) => *named == backend.endpoint && (backend.ready || inbound.is_headless),
+        None => backend.ready,
+    };
     let backends: Vec<Arc<Backend>> = backends.iter().filter(is_eligible).cloned().collect();
     match (backends.is_empty(), endpoint) {
         (false, _) => Ok(InboundRoute::Service(Arc::clone(inbound), backends, slot)),
@@ -198,6 +201,7 @@ mod tests {
         let inbound = InboundConfig {
             service: Some(service.clone()),
             is_local: false,
+            is_headless: false,
             missing_policy: None,
             importers,
             ports,
@@ -224,6 +228,17 @@ mod tests {
             }
             Err(lost) => format!("{}: {lost}", lost.alert()),
         }
+    }
+
+    #[test]
+    fn a_headless_endpoint_that_is_not_ready_gets_only_the_calls_that_name_it() {
+        let mut snapshot = snapshot();
+        let (service, inbound) = std::mem::take(&mut snapshot.inbound).into_iter().next().unwrap();
+        let inbound = InboundConfig { is_headless: true, ..Arc::into_inner(inbound).unwrap() };
+        snapshot.inbound.insert(service, Arc::new(inbound));
+        let is_routed = |name| route(&snapshot, Some(name), ProbeHandling::Answered).is_ok();
+        assert!(is_routed("e-ccccccccccccc.p81.cart.shop.svc.clusterset.local"));
+        assert!(!is_routed("p81.cart.shop.svc.clusterset.local"));
     }
 
     #[test]

@@ -135,6 +135,7 @@ pub(super) async fn local_target(
         | Some(
             LocalDestination::Unmeshed { .. }
             | LocalDestination::DeletedService { .. }
+            | LocalDestination::FormerlyMeshedPod { .. }
             | LocalDestination::PortMappings(_),
         ) if snapshot.by_endpoint_address.contains_key(&to) => {
             return (CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to)), answer.ok());
@@ -178,6 +179,7 @@ pub(super) async fn local_target(
         Some(
             LocalDestination::Service(_)
             | LocalDestination::Pod(_)
+            | LocalDestination::FormerlyMeshedPod { .. }
             | LocalDestination::Unmeshed { in_cluster: true },
         ) => CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh),
         _ => unrouted(&snapshot, to, UnroutedReason::OutsideCluster),

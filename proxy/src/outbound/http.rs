@@ -7,10 +7,10 @@
 mod affinity;
 mod attempt;
 pub(crate) mod authorizer;
-mod deleted_service;
 mod dispatch;
 mod failure_summary;
 mod filters;
+mod former_destination;
 mod gateway_rule;
 mod mirror;
 mod policy;

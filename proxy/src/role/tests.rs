@@ -330,6 +330,7 @@ pub(crate) fn inbound(targets: Vec<TargetItem>, importers: &[&str]) -> ConfigIte
         foreign_callers: Vec::new(),
         http2_ports: Default::default(),
         required_policy: None,
+        is_headless: false,
         multiplex_mode,
     })
 }
@@ -408,6 +409,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
         clusters: candidates.iter().map(|c| c.cluster.clone()).collect(),
         candidates,
         unreached: BTreeMap::new(),
+        headless: None,
         routing: None,
     };
     let gateway_ports = BTreeMap::new();

@@ -41,7 +41,10 @@ pub async fn run(command: &mut Command, limit: Duration) -> Result<String> {
     let command_text = command_line(command);
     let output = output(command, limit).await?;
     let text = String::from_utf8_lossy(&output.stderr);
-    let text = if text.trim().is_empty() { String::from_utf8_lossy(&output.stdout) } else { text };
+    // That line is all that `kubectl exec` adds to the output of a failed command.
+    let is_silent =
+        text.lines().all(|line| line.trim().is_empty() || line.starts_with("command terminated with"));
+    let text = if is_silent { String::from_utf8_lossy(&output.stdout) + text } else { text };
     ensure!(output.status.success(), "`{command_text}` failed ({}): {}", output.status, text.trim());
     String::from_utf8(output.stdout).with_context(|| format!("`{command_text}` did not print text"))
 }

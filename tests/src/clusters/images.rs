@@ -22,6 +22,10 @@ pub(super) const SOCAT_IMAGE: &str = "docker.io/alpine/socat:1.7.4.4";
 /// The Debian userland image without an entrypoint, so a pod's arguments are the whole command.
 const NETSHOOT_IMAGE: &str = "docker.io/nicolaka/netshoot:v0.15";
 
+/// The userland image with etcd, PostgreSQL and Redis.
+const DATABASE_IMAGE: &str = "sealane.test/databases:1";
+const DATABASE_PACKAGES: &str = "dash,grep,coreutils,libc-bin,curl,postgresql,redis-server,redis-sentinel";
+
 /// The Debian packages in the userland image.
 const DEBIAN_PACKAGES: &str = "dash,grep,mawk,coreutils,socat,netcat-openbsd,bind9-dnsutils,curl,iproute2";
 const DEBIAN_SUITE: &str = "bookworm";
@@ -63,15 +67,12 @@ async fn program(folder: &Path, name: &str, tool: &'static tools::GoTool) -> Res
 /// Builds the userland image under the names `SOCAT_IMAGE` and `NETSHOOT_IMAGE`. They share an archive, so that a node reads
 /// and hashes it once.
 async fn user_lands(folder: &Path, progress: &dyn Fn(&str)) -> Result<PathBuf> {
-    let hash = tools::short_hash(&sealane_trust::sha256(
-        format!("{DEBIAN_SUITE} {DEBIAN_PACKAGES} {EXCLUDED_PATHS:?}").as_bytes(),
-    ));
-    let archive = folder.join(format!("user-land-{hash}.tar"));
+    let archive = folder.join(format!("user-land-{}.tar", packages_hash(DEBIAN_PACKAGES)));
     if archive.exists() {
         return Ok(archive);
     }
     progress("making the images of the user land from Debian's packages (once)");
-    let layers = vec![user_land(folder).await?, links()];
+    let layers = vec![user_land(folder, DEBIAN_PACKAGES).await?, links()];
     let image = |name: &str, entrypoint: Option<&str>| OciImage {
         names: vec![name.to_owned()],
         entrypoint: entrypoint.into_iter().map(str::to_owned).collect(),
@@ -83,10 +84,41 @@ async fn user_lands(folder: &Path, progress: &dyn Fn(&str)) -> Result<PathBuf> {
     Ok(archive)
 }
 
+/// Builds the image of `tests/databases` once, and returns its archive.
+///
+/// # Errors
+/// Fails if etcd cannot be built, or Debian's packages cannot be had.
+pub async fn database_image() -> Result<PathBuf> {
+    let folder = tools::cache()?.join("images");
+    let archive =
+        folder.join(format!("databases-{}-{}.tar", packages_hash(DATABASE_PACKAGES), tools::version()?));
+    if archive.exists() {
+        return Ok(archive);
+    }
+    let files = LayerTree::new().copy("/usr/bin/etcd", 0o755, &tools::ETCD.ready().await?)?;
+    // PostgreSQL refuses to run as root, and needs a user that the system knows.
+    let files =
+        files.directory("tmp", 0o1777).file("etc/passwd", 0o644, "postgres:x:999:999::/tmp:/bin/sh\n");
+    let image = OciImage {
+        names: vec![DATABASE_IMAGE.to_owned()],
+        environment: [("PATH".to_owned(), "/usr/lib/postgresql/15/bin:/usr/bin:/bin".to_owned())].into(),
+        layers: vec![user_land(&folder, DATABASE_PACKAGES).await?, files.into()],
+        ..OciImage::default()
+    };
+    write(&archive, || Ok(vec![image]))?;
+    Ok(archive)
+}
+
+fn packages_hash(packages: &str) -> String {
+    tools::short_hash(&sealane_trust::sha256(
+        format!("{DEBIAN_SUITE} {packages} {EXCLUDED_PATHS:?}").as_bytes(),
+    ))
+}
+
 /// Builds the image layer with the files of the Debian packages.
-async fn user_land(folder: &Path) -> Result<ImageLayer> {
+async fn user_land(folder: &Path, packages: &str) -> Result<ImageLayer> {
     let whole = NamedTempFile::new_in(folder).context("no temporary file")?;
-    let (include, path) = (format!("--include={DEBIAN_PACKAGES}"), whole.path().display().to_string());
+    let (include, path) = (format!("--include={packages}"), whole.path().display().to_string());
     let arguments = ["--quiet", "--format=tar", "--variant=extract", &include, DEBIAN_SUITE, &path];
     run(&mut command_with_args("mmdebstrap", &arguments), BUILD_TIMEOUT).await?;
     let mut filter =

@@ -1,6 +1,6 @@
 //! A fixture for losing a whole cluster: two clusters on a flat network, where `west` serves and `east` calls.
 
-use super::{Environment, EnvironmentDir, Product, export, shop, two_flat_clusters};
+use super::{Environment, EnvironmentDir, ObjectKind, Product, export, shop, two_flat_clusters};
 use crate::{LEASE_TTL, WAIT_TIMEOUT};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -163,7 +163,13 @@ impl ClusterLossFixture {
 
 /// The endpoints of cluster `west` in the EndpointSlices that kube-proxy reads in cluster `east`.
 async fn west_endpoints(environment: &Environment) -> Result<String> {
-    let chosen = "multicluster.kubernetes.io/source-cluster=west,kubernetes.io/service-name";
     let namespace = environment.namespace("east", ClusterLossFixture::NAMESPACE);
-    Ok(namespace.endpoint_fields(chosen, "/addresses/0").await?.join(" "))
+    let services = "multicluster.kubernetes.io/service-name";
+    let mut addresses = Vec::new();
+    for derived in namespace.fields(ObjectKind::Service, services, "/metadata/name").await? {
+        let chosen =
+            format!("multicluster.kubernetes.io/source-cluster=west,kubernetes.io/service-name={derived}");
+        addresses.extend(namespace.endpoint_fields(&chosen, "/addresses/0").await?);
+    }
+    Ok(addresses.join(" "))
 }

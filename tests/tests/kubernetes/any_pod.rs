@@ -19,6 +19,8 @@ pub(crate) mod mesh;
 pub(crate) mod no_proxy;
 #[path = "any_pod/overlap.rs"]
 pub(crate) mod overlap;
+#[path = "any_pod/pod_names.rs"]
+pub(crate) mod pod_names;
 #[path = "any_pod/policies.rs"]
 pub(crate) mod policies;
 #[path = "any_pod/probes.rs"]

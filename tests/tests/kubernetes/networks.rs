@@ -4,7 +4,7 @@
 
 use crate::any_pod::load::BackgroundTraffic;
 use crate::any_pod::{
-    self, end_users, foreign, maintenance, mesh, no_proxy, overlap, policies, probes, sidecars,
+    self, end_users, foreign, maintenance, mesh, no_proxy, overlap, pod_names, policies, probes, sidecars,
 };
 use crate::first_call::CliUser;
 use crate::routes::guides::{self, gateway, roles};
@@ -48,6 +48,9 @@ scenarios! {
         fn a_headless_name_leads_to_each_remote_pod(it)
             needs(background_traffic_starts)
             => no_proxy::a_headless_name_leads_to_each_remote_pod(&it.environment);
+        fn a_pods_name_means_the_same_in_both_clusters(it)
+            needs(background_traffic_starts)
+            => pod_names::a_pods_name_means_the_same_in_both_clusters(&it.environment);
         fn a_host_network_pod_is_refused(it)
             needs(background_traffic_starts)
             => no_proxy::a_host_network_pod_is_refused(&it.environment);

@@ -13,14 +13,14 @@ pub(crate) mod parity;
 mod pod_server;
 
 use anyhow::{Context, Result, ensure};
-use fixture::{CLUSTER, GREETING, SECOND_NODE, eventually, signal};
+use fixture::{CLUSTER, GREETING, HTTP_PORT, SECOND_NODE, eventually, signal};
 use load::{Connection, SECRET_PATH, SteadyLoad};
 use rustix::process::Signal;
 use sealane_core::net::ports::SIDECAR_ADMIN_PORT;
 use sealane_tests::charts;
 use sealane_tests::clusters::ObjectKind;
 use sealane_tests::traffic::RequestCounts;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 pub(crate) use fixture::Shop;
 
@@ -38,7 +38,8 @@ pub(crate) async fn join_upgrade_and_leave(shop: &Shop<'_>) -> Result<()> {
     ensure!(is_plaintext().await?, "the recording misses the calls of pods outside the mesh");
     shop.label("node").await?;
     eventually("the calls are encrypted", async || Ok(!is_plaintext().await?)).await?;
-    let captured = SteadyLoad::start(client, targets)?;
+    let server = SocketAddr::new(shop.pod("server").await?.address()?, HTTP_PORT);
+    let captured = SteadyLoad::start(client, [targets, vec![server]].concat())?;
     for (from, to) in [("sided", "server"), ("plain", "server"), ("client", "sided"), ("client", "plain")] {
         shop.call(from, to).await?;
     }
@@ -84,10 +85,14 @@ pub(crate) async fn strict_mode_refuses_plaintext_but_not_probes(shop: &Shop<'_>
     })
     .await?;
     shop.call("sided", "server").await?;
+    // The pods keep their workers, and so their policy, while the label asks for sidecars.
+    shop.label("sidecar").await?;
     shop.apply_policy("*/ns/shop/sa/client").await?;
     eventually("another identity is denied", async || Ok(shop.call("sided", "server").await.is_err()))
         .await?;
     shop.call("client", "server").await?;
+    ensure!(shop.call("plain", "server").await.is_err(), "the label `sidecar` has opened the pod");
+    shop.label("node").await?;
     let stat = async || shop.0.sealane(CLUSTER, &["stat", "--output=json"]).await;
     eventually("the workers' requests are counted", async || Ok(stat().await?.contains("shop/server")))
         .await?;

@@ -257,6 +257,7 @@ fn import(name: &str, addresses: &[&str]) -> Import {
         clusters: BTreeSet::from(["west".parse().unwrap()]),
         candidates: addresses.iter().map(candidate).collect(),
         unreached: BTreeMap::new(),
+        headless: None,
         routing: None,
     }
 }

@@ -91,6 +91,7 @@ fn import(
         annotations: BTreeMap::new(),
         clusters: BTreeSet::from([spec.mesh.clone()]),
         unreached: BTreeMap::new(),
+        headless: None,
         routing: None,
     }
 }

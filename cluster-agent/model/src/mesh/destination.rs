@@ -61,7 +61,7 @@ fn node_zone<'a>(index: &'a ClusterIndex, node: Option<&str>) -> Option<&'a Topo
     index.nodes.get(node?)?.zone.as_ref()
 }
 
-/// What `address` is for a caller: a Service's cluster IP, a meshed pod, an address with port mappings, or none of these.
+/// What `address` is for a caller: a Service's cluster IP, a pod, an address with port mappings, or none of these.
 #[must_use]
 pub fn local_destination(
     index: &ClusterIndex,
@@ -79,10 +79,17 @@ pub fn local_destination(
             .map(Kind::Pod)
             .or_else(|| port_mappings(index, own, address).map(Kind::PortMappings)),
     };
+    let unmeshed_pod = index.newest_pod_at(address).filter(|_| kind.is_none());
+    let unmeshed_pod = unmeshed_pod.map(|(key, _)| key.to_string()).unwrap_or_default();
+    wire::LocalDestination { kind, unmeshed_pod, ..negative_answer(index, address) }
+}
+
+/// The answer for an address that is neither a cluster IP nor a pod.
+pub(super) fn negative_answer(index: &ClusterIndex, address: IpAddr) -> wire::LocalDestination {
     wire::LocalDestination {
         address: field::address_bytes(address),
-        kind,
         in_cluster: index.is_cluster_address(address),
+        ..wire::LocalDestination::default()
     }
 }
 
@@ -122,11 +129,7 @@ fn backend_destinations(
             is_ipv4: address.is_ipv4(),
         });
         let kind = lookup.map(|lookup| Kind::Service(lookup.to_wire(MAX_ENDPOINTS / backends.len())));
-        wire::LocalDestination {
-            address: field::address_bytes(address),
-            kind,
-            in_cluster: index.is_cluster_address(address),
-        }
+        wire::LocalDestination { kind, ..negative_answer(index, address) }
     };
     backends.iter().map(destination).collect()
 }

@@ -10,7 +10,6 @@ use crate::routing::RouteTables;
 use prost::Message;
 use sealane_core::name::{PodKey, ServiceKey};
 use sealane_proto::agent::v1 as wire;
-use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::has_feature;
 use sealane_proto::hello::{
@@ -245,13 +244,7 @@ impl LocalCallsState {
         own: &LocalCluster,
         address: IpAddr,
     ) -> wire::LocalDestination {
-        let Some(caller) = &self.caller else {
-            return wire::LocalDestination {
-                address: field::address_bytes(address),
-                kind: None,
-                in_cluster: index.is_cluster_address(address),
-            };
-        };
+        let Some(caller) = &self.caller else { return super::destination::negative_answer(index, address) };
         let mut destination = local_destination(index, own, caller, address);
         if self.supports_routes
             && let Some(wire::local_destination::Kind::Service(service)) = &mut destination.kind

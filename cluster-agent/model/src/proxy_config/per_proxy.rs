@@ -299,6 +299,7 @@ pub(super) fn inbound(
         service: service.clone(),
         ports: ports.collect(),
         importers,
+        is_headless: spec.service_type == sealane_core::model::service::ServiceType::Headless,
         without_sessions,
         foreign_callers: shard.foreign_callers.clone(),
         exit,

@@ -86,6 +86,7 @@ pub fn import(service: &str, candidates: Vec<Candidate>) -> Arc<Import> {
         clusters: candidates.iter().map(|c| c.cluster.clone()).collect(),
         candidates,
         unreached: BTreeMap::new(),
+        headless: None,
         routing: None,
     })
 }

@@ -88,6 +88,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         importers: value.importers.iter().map(ToString::to_string).collect(),
         access: policies.to_wire(),
         without_sessions: value.without_sessions,
+        headless: value.is_headless,
         foreign_callers: value.foreign_callers.clone(),
         exit: value.exit.as_deref().map(exit),
         required_policy: value.required_policy.as_ref().map(|required| wire::RequiredPolicy {

@@ -3,5 +3,6 @@
 pub(crate) mod adopted;
 pub mod backends;
 pub mod derived;
+pub mod instances;
 pub mod remote_networks;
 pub mod slices;

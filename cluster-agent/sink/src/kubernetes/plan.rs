@@ -46,6 +46,10 @@ use std::net::IpAddr;
 
 /// The status message of a new import until the API server assigns an address.
 const WAITING_FOR_ADDRESS_MESSAGE: &str = "waiting for an address of this cluster";
+const WAITING_FOR_GATEWAYS_MESSAGE: &str = "waiting for the gateways of this cluster to accept calls for the endpoints; if this lasts, \
+    check that no NetworkPolicy keeps the agents from the gateways' ports 20000 to 32767";
+/// The messages of an import that is starting, which are no errors.
+const WAITING_MESSAGES: [&str; 2] = [WAITING_FOR_ADDRESS_MESSAGE, WAITING_FOR_GATEWAYS_MESSAGE];
 
 /// The planning inputs common to all services.
 #[derive(Debug, Clone, PartialEq)]
@@ -189,6 +193,7 @@ impl ServicePlanner<'_> {
             Some(message) => ConditionDraft::new("Ready", "False", "Pending", message),
             None => self.apply_write_errors(readiness.draft),
         };
+        self.warn_of_port_collisions(&outbound.import, &key, current, &ready);
         self.import_status(outbound, &key, current, ready);
         None
     }
@@ -214,7 +219,7 @@ impl ServicePlanner<'_> {
     /// Sets the `Ready` condition of an otherwise ready import to false if its writes are rejected, mutated by admission, or
     /// repeatedly overwritten by another writer.
     fn apply_write_errors(&self, ready: ConditionDraft) -> ConditionDraft {
-        if ready.status != "True" && ready.message != WAITING_FOR_ADDRESS_MESSAGE {
+        if ready.status != "True" && !WAITING_MESSAGES.contains(&ready.message.as_str()) {
             return ready;
         }
         match (self.feedback.blocking_error(), self.feedback.minor_drift()) {
@@ -326,7 +331,14 @@ impl ServicePlanner<'_> {
             backends.extend(self.instances(outbound, import));
         }
         self.desired_addresses.extend(backends.iter().map(|backend| backend.address));
-        for slice in slices(outbound, &backends, &far, &derived, self.observed, &self.context.missing) {
+        for slice in slices(
+            outbound,
+            &backends,
+            &far,
+            &derived,
+            self.observed,
+            (&self.context.cluster, &self.context.missing),
+        ) {
             self.slice(slice, &owner);
         }
     }
@@ -369,7 +381,7 @@ impl ServicePlanner<'_> {
         ready: ConditionDraft,
     ) {
         let condition = ready.stamp(&current.conditions, current.generation, self.context.now);
-        let bad = condition.status != "True" && condition.message != WAITING_FOR_ADDRESS_MESSAGE;
+        let bad = condition.status != "True" && !WAITING_MESSAGES.contains(&condition.message.as_str());
         let same = |c: &Condition| (&c.status, &c.message) == (&condition.status, &condition.message);
         let changed = bad && !current.conditions.iter().any(same);
         let (reason, message) = (condition.reason.clone(), condition.message.clone());

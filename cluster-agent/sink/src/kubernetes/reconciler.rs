@@ -21,7 +21,8 @@ use sealane_agent_model::desired::DesiredInputs;
 use sealane_agent_model::gateway_ports::{GatewayPortAllocator, GatewayPortMap};
 use sealane_agent_model::proxy_config::AssignedAddresses;
 use sealane_agent_model::shared_map;
-use sealane_core::name::ServiceKey;
+use sealane_core::model::service::ServiceType;
+use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_runtime::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -79,6 +80,8 @@ pub(super) struct SinkReconciler {
     service_errors: Arc<BTreeMap<ServiceKey, String>>,
     /// The gateway port assignments.
     port_allocator: GatewayPortAllocator,
+    /// The endpoints of headless imports that are not ready, and are giving up their addresses for ready ones.
+    evicted: BTreeSet<(ServiceKey, EndpointId)>,
 }
 
 impl SinkReconciler {
@@ -102,6 +105,7 @@ impl SinkReconciler {
             assigned: ImportAddresses::new(),
             service_errors: Arc::default(),
             port_allocator: GatewayPortAllocator::default(),
+            evicted: BTreeSet::new(),
         }
     }
 
@@ -264,6 +268,13 @@ impl SinkReconciler {
     pub(super) fn requeue_gateway_ports(&mut self, gateway_ports: &BTreeSet<u16>) {
         let owners = gateway_ports.iter().flat_map(|gateway_port| self.port_allocator.owners(*gateway_port));
         self.dirty.extend(owners.map(|key| key.service.clone()));
+    }
+
+    /// Requeues every headless import.
+    pub(super) fn requeue_headless(&mut self) {
+        let imports = self.sources.iter().flat_map(|sources| sources.common.outbound.values());
+        let headless = imports.filter(|outbound| outbound.import.service_type == ServiceType::Headless);
+        self.dirty.extend(headless.map(|outbound| outbound.import.service.clone()));
     }
 
     /// Requeues every service that has gateway ports.

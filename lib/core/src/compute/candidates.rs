@@ -8,10 +8,10 @@ use crate::compute::report::{
     ExportReport, NO_NAMESPACE_ADVICE, NotImportedReason, RejectionReason, SelectionOutcome, ServiceReport,
 };
 use crate::model::endpoint::Locality;
-use crate::model::service::{ServiceType, TrafficPolicy};
+use crate::model::service::{ExportSpec, ServiceType, TrafficPolicy};
 use crate::name::{ClusterName, ServiceKey, TopologyName};
 use crate::state::{Cluster, ServiceConfig, Shard, State};
-use crate::view::{Candidate, Import, UnreachableReason};
+use crate::view::{Candidate, HeadlessEndpoints, Import, UnreachableReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -59,6 +59,7 @@ pub(super) fn import(
     let routing = routing::for_importer(evaluation.config, &evaluation.exporters);
     let candidates = chosen(evaluation.targets);
     let spec = merged.spec;
+    let headless = headless_endpoints(computation, importer, &evaluation.exporters, &spec);
     Some(Import {
         service: service.clone(),
         service_type: spec.service_type,
@@ -74,7 +75,23 @@ pub(super) fn import(
         candidates,
         unreached,
         routing: routing.map(Arc::new),
+        headless: headless.map(Arc::new),
     })
+}
+
+fn headless_endpoints(
+    computation: &ViewComputation<'_>,
+    importer: &Cluster,
+    exporters: &[ServiceExporter<'_>],
+    merged: &ExportSpec,
+) -> Option<HeadlessEndpoints> {
+    let mut all = HeadlessEndpoints::default();
+    for exporter in exporters.iter().filter(|_| merged.service_type == ServiceType::Headless) {
+        endpoints::add_headless_endpoints(computation, importer, exporter, merged, &mut all);
+    }
+    all.remote.sort();
+    all.unready.sort();
+    (all != HeadlessEndpoints::default()).then_some(all)
 }
 
 /// The exporting clusters that contribute no candidate although their endpoints are, or may be, ready, each with the reason.
@@ -110,13 +127,8 @@ fn unreached(targets: &[endpoints::TargetOutcome<'_>]) -> BTreeMap<ClusterName, 
 }
 
 fn chosen(targets: Vec<endpoints::TargetOutcome<'_>>) -> Vec<Candidate> {
-    let mut candidates: Vec<Candidate> = targets
-        .into_iter()
-        .filter_map(|target| match target.outcome {
-            SelectionOutcome::Chosen(candidate) => Some(candidate),
-            SelectionOutcome::BehindGateway | SelectionOutcome::Rejected(_) => None,
-        })
-        .collect();
+    let mut candidates: Vec<Candidate> =
+        targets.into_iter().filter_map(endpoints::TargetOutcome::into_candidate).collect();
     candidates.sort();
     candidates
 }

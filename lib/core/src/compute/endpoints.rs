@@ -10,7 +10,9 @@ use crate::model::endpoint::{Endpoint, Gateway, Locality, is_host_local};
 use crate::model::service::{ExportSpec, Port, Protocol, ServiceType, SessionAffinity, Tier};
 use crate::name::{ClusterName, EndpointId, Hostname, NetworkName, PortName};
 use crate::state::{Cluster, LaneVerdict, Shard, StoredEndpoint};
-use crate::view::{Candidate, CandidateRoute, Import, Standing, TlsTerminationCounts};
+use crate::view::{
+    Candidate, CandidateRoute, HeadlessEndpoints, Import, RemoteEndpoint, Standing, TlsTerminationCounts,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One endpoint or gateway of an exporter, and whether it became a candidate. Display text is built only for `explain`
@@ -61,43 +63,29 @@ pub(super) fn evaluate_targets<'a>(
     exporter: &ServiceExporter<'a>,
     merged: Option<&ExportSpec>,
 ) -> Vec<TargetOutcome<'a>> {
-    let none = |why: RejectionReason| map_targets(exporter, |_| SelectionOutcome::Rejected(why.clone()));
-    let spec = match (&exporter.counted, &exporter.shard.export.spec) {
-        (Ok(()), Ok(spec)) => spec,
-        (Err(ExportExclusion::NotAdmitted), _) => return none(RejectionReason::NotAdmitted),
-        (Err(ExportExclusion::Invalid(_)), _) | (_, Err(_)) => return none(RejectionReason::Invalid),
-    };
-    let Some(merged) = merged else { return none(RejectionReason::NotWanted) };
-    if exporter.lacks_policy {
-        return none(RejectionReason::MissingPolicy);
+    let pair = ImporterExporterPair::new(importer, exporter, merged)
+        .and_then(|pair| cluster_rejection(computation, importer, exporter.cluster).map_or(Ok(pair), Err));
+    match pair {
+        Ok(pair) => pair.evaluate(exporter),
+        Err(why) => map_targets(exporter, |_| SelectionOutcome::Rejected(why.clone())),
     }
-    if exporter.is_outside_grant {
-        return none(RejectionReason::OutsideIdentityGrant);
+}
+
+/// Adds the endpoints of one exporter of a headless service that its candidates leave out.
+pub(super) fn add_headless_endpoints(
+    computation: &ViewComputation<'_>,
+    importer: &Cluster,
+    exporter: &ServiceExporter<'_>,
+    merged: &ExportSpec,
+    into: &mut HeadlessEndpoints,
+) {
+    let pair = ImporterExporterPair::new(importer, exporter, Some(merged));
+    let Some(mut pair) = pair.ok().filter(|pair| pair.tier != Tier::Local) else { return };
+    into.remote.extend(exporter.shard.endpoints.iter().filter_map(|endpoint| pair.remote_endpoint(endpoint)));
+    if cluster_rejection(computation, importer, exporter.cluster).is_none() {
+        pair.exposed.selects_unready = true;
+        into.unready.extend(pair.evaluate(exporter).into_iter().filter_map(TargetOutcome::into_candidate));
     }
-    if let Some(rejection) = cluster_rejection(computation, importer, exporter.cluster) {
-        return none(rejection);
-    }
-    let mut pair = ImporterExporterPair {
-        importer,
-        exporter: exporter.cluster,
-        tier: tier(importer, exporter.cluster),
-        exposed: ExposedPorts::of((merged.service_type, merged.session_affinity), &merged.ports, &spec.ports),
-        strict: exporter.shard.strict,
-        serving: serving(importer, &exporter.cluster.gateways),
-        backends: BTreeMap::new(),
-    };
-    pair.collect_backends(exporter.shard);
-    map_targets(exporter, |target| match target {
-        ExportTarget::Endpoint(endpoint) => pair.endpoint(endpoint),
-        ExportTarget::Gateway(gateway) => match pair.gateway(gateway) {
-            SelectionOutcome::Rejected(RejectionReason::SameNetwork | RejectionReason::NoWeight)
-                if exporter.shard.endpoints.is_empty() =>
-            {
-                SelectionOutcome::Rejected(RejectionReason::NoEndpoint)
-            }
-            outcome => outcome,
-        },
-    })
 }
 
 fn map_targets<'a>(
@@ -111,6 +99,14 @@ fn map_targets<'a>(
 }
 
 impl TargetOutcome<'_> {
+    /// The candidate, if the target became one.
+    pub(super) fn into_candidate(self) -> Option<Candidate> {
+        match self.outcome {
+            SelectionOutcome::Chosen(candidate) => Some(candidate),
+            SelectionOutcome::BehindGateway | SelectionOutcome::Rejected(_) => None,
+        }
+    }
+
     /// The exporting cluster.
     pub(super) fn cluster(&self) -> &ClusterName {
         &self.exporter.name
@@ -188,6 +184,8 @@ struct ExposedPorts<'a> {
     /// Whether the import has client IP session affinity. The remote gateway cannot see the client's address, so the calling
     /// proxy picks the endpoint by name.
     sticky: bool,
+    /// Whether the endpoints that are not ready are selected, instead of the others. Only for a headless service.
+    selects_unready: bool,
 }
 
 impl<'a> ExposedPorts<'a> {
@@ -200,6 +198,7 @@ impl<'a> ExposedPorts<'a> {
             ports: ports::exposed(merged, own),
             headless: service_type == ServiceType::Headless,
             sticky: affinity == SessionAffinity::ClientIp,
+            selects_unready: false,
         }
     }
 
@@ -221,7 +220,16 @@ impl<'a> ExposedPorts<'a> {
     /// Whether the endpoint can receive connections: it is ready, or draining and so used while no other is ready. Headless
     /// names resolve only to ready endpoints.
     fn accepts(&self, endpoint: &StoredEndpoint) -> bool {
-        endpoint.ready || (endpoint.draining && !self.headless)
+        if self.headless {
+            endpoint.ready != self.selects_unready
+        } else {
+            endpoint.ready || endpoint.draining
+        }
+    }
+
+    /// Whether an accepted endpoint is used only while no other is ready.
+    fn is_draining(&self, endpoint: &StoredEndpoint) -> IsDraining {
+        !endpoint.ready && !self.headless
     }
 
     fn direct(&self, endpoint: &StoredEndpoint, locality: &Locality, strict: bool) -> CandidateRoute {
@@ -262,6 +270,68 @@ pub fn local_candidates<'a>(
 }
 
 impl<'a> ImporterExporterPair<'a> {
+    /// Fails if the importer may use no endpoint of this export.
+    fn new(
+        importer: &'a Cluster,
+        exporter: &ServiceExporter<'a>,
+        merged: Option<&'a ExportSpec>,
+    ) -> Result<Self, RejectionReason> {
+        let spec = match (&exporter.counted, &exporter.shard.export.spec) {
+            (Ok(()), Ok(spec)) => spec,
+            (Err(ExportExclusion::NotAdmitted), _) => return Err(RejectionReason::NotAdmitted),
+            (Err(ExportExclusion::Invalid(_)), _) | (_, Err(_)) => return Err(RejectionReason::Invalid),
+        };
+        let merged = merged.ok_or(RejectionReason::NotWanted)?;
+        if exporter.lacks_policy {
+            return Err(RejectionReason::MissingPolicy);
+        }
+        if exporter.is_outside_grant {
+            return Err(RejectionReason::OutsideIdentityGrant);
+        }
+        Ok(ImporterExporterPair {
+            importer,
+            exporter: exporter.cluster,
+            tier: tier(importer, exporter.cluster),
+            exposed: ExposedPorts::of(
+                (merged.service_type, merged.session_affinity),
+                &merged.ports,
+                &spec.ports,
+            ),
+            strict: exporter.shard.strict,
+            serving: serving(importer, &exporter.cluster.gateways),
+            backends: BTreeMap::new(),
+        })
+    }
+
+    fn evaluate<'e: 'a>(mut self, exporter: &ServiceExporter<'e>) -> Vec<TargetOutcome<'e>> {
+        self.collect_backends(exporter.shard);
+        map_targets(exporter, |target| match target {
+            ExportTarget::Endpoint(endpoint) => self.endpoint(endpoint),
+            ExportTarget::Gateway(gateway) => match self.gateway(gateway) {
+                SelectionOutcome::Rejected(RejectionReason::SameNetwork | RejectionReason::NoWeight)
+                    if exporter.shard.endpoints.is_empty() =>
+                {
+                    SelectionOutcome::Rejected(RejectionReason::NoEndpoint)
+                }
+                outcome => outcome,
+            },
+        })
+    }
+
+    /// The endpoint with its target ports, if gateways can lead to it.
+    fn remote_endpoint(&self, endpoint: &'a StoredEndpoint) -> Option<RemoteEndpoint> {
+        if self.is_direct(self.network(endpoint)) || self.is_excluded_stray(endpoint) {
+            return None;
+        }
+        let tcp = self.exposed.of_endpoint(endpoint).filter(|(port, _)| port.protocol == Protocol::Tcp);
+        let ports: BTreeMap<_, _> = tcp.map(|(port, target)| (port.name.clone(), target)).collect();
+        (!ports.is_empty()).then(|| RemoteEndpoint {
+            cluster: self.exporter.name.clone(),
+            id: endpoint.id.clone(),
+            ports,
+        })
+    }
+
     fn network(&self, endpoint: &'a StoredEndpoint) -> &'a NetworkName {
         endpoint.network.as_ref().unwrap_or(&self.exporter.network)
     }
@@ -285,7 +355,11 @@ impl<'a> ImporterExporterPair<'a> {
             let network = self.network(endpoint);
             let mut ports = self.exposed.gateway_ports(endpoint).peekable();
             if !self.is_direct(network) && ports.peek().is_some() {
-                all.entry((network, !endpoint.ready)).or_default().add(endpoint, self.exporter, ports);
+                all.entry((network, self.exposed.is_draining(endpoint))).or_default().add(
+                    endpoint,
+                    self.exporter,
+                    ports,
+                );
             }
         }
         self.backends = all;
@@ -312,7 +386,9 @@ impl<'a> ImporterExporterPair<'a> {
                 SelectionOutcome::Rejected(RejectionReason::NotCarried)
             } else if self.is_excluded_stray(endpoint) {
                 SelectionOutcome::Rejected(RejectionReason::Stray)
-            } else if !endpoint.ready && self.backends(network).is_some_and(|(_, draining)| !draining) {
+            } else if self.exposed.is_draining(endpoint)
+                && self.backends(network).is_some_and(|(_, draining)| !draining)
+            {
                 SelectionOutcome::Rejected(RejectionReason::Draining)
             } else if self.serving.contains_key(network) {
                 SelectionOutcome::BehindGateway
@@ -323,7 +399,10 @@ impl<'a> ImporterExporterPair<'a> {
         if self.importer.uid.is_some() && is_host_local(endpoint.address) {
             return SelectionOutcome::Rejected(RejectionReason::OwnMachine);
         }
-        self.choose(self.exposed.direct(endpoint, &self.exporter.locality, self.strict), !endpoint.ready)
+        self.choose(
+            self.exposed.direct(endpoint, &self.exporter.locality, self.strict),
+            self.exposed.is_draining(endpoint),
+        )
     }
 
     fn gateway(&self, gateway: &'a Gateway) -> SelectionOutcome {

@@ -269,7 +269,7 @@ pub fn reach(import: &Import, context: &ReachContext) -> Result<ReachabilityGaps
 }
 
 /// Picks the root cause for an unreachable headless import in another network. Its endpoints have no address without a
-/// gateway in this cluster, so a remote gateway or a TCP port would not help.
+/// gateway in this cluster, so a remote gateway or a TCP port alone would not help.
 fn of_headless(import: &Import, why: UnreachableReason) -> UnreachableReason {
     match why {
         UnreachableReason::NoGateway | UnreachableReason::NotTcp

@@ -110,6 +110,8 @@ pub struct ClusterHealthSummary {
     pub agent_errors: Vec<String>,
     /// The disk of each agent replica. Empty if the agent is too old to report it.
     pub agent_disks: Vec<AgentDisk>,
+    /// How the cluster's DNS server responds for `clusterset.local`, if it does not serve that zone.
+    pub dns_zone_error: Option<String>,
     /// The objects that concern foreign meshes.
     pub foreign: Vec<ForeignReport>,
     /// The number of such objects that did not fit.

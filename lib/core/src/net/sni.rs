@@ -10,6 +10,8 @@ use crate::name::{ClusterName, EndpointId, NameError, Namespace, ServiceKey, Ser
 use std::fmt;
 use std::str::FromStr;
 
+/// The DNS zone of imports.
+pub const CLUSTERSET_ZONE: &str = "clusterset.local";
 /// The suffix of a service's server name.
 pub const CLUSTERSET_SUFFIX: &str = ".svc.clusterset.local";
 /// The suffix of a probe's server name.

@@ -157,6 +157,12 @@ impl UnreachableReason {
 
     /// The full message on why these clusters are unreachable, and how to fix it.
     pub(crate) fn message(self, clusters: &str, ports: &[Port]) -> String {
+        if self == UnreachableReason::NotTcp && ports.is_empty() {
+            return format!(
+                "{clusters}: in another network, and the Service declares no ports; gateways carry only declared TCP ports, so \
+                 declare each port that clients use in the Service"
+            );
+        }
         let (mut why, way_out) = (self.cause().to_owned(), self.remedy());
         if self == UnreachableReason::NoPort {
             let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();

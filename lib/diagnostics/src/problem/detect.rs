@@ -10,10 +10,10 @@ use super::exports::ExportSurvey;
 use super::requests::RequestDiagnosis;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, TrafficHistory};
 use super::{
-    agent_disks, applications, capacity, certificates, clusters, config, copies, egress, exports, failovers,
-    foreign, gateways, identity_grant, imports, links, manifests, networks, outdated, refused_clients,
-    refused_failovers, refused_peers, required_policy, root_causes, servers, sidecars, suspended_routes,
-    undeclared_http, unexplained_calls,
+    agent_disks, applications, capacity, certificates, clusters, config, copies, dns, egress, exports,
+    failovers, foreign, gateways, identity_grant, imports, links, manifests, networks, outdated,
+    refused_clients, refused_failovers, refused_peers, required_policy, root_causes, servers, sidecars,
+    suspended_routes, undeclared_http, unexplained_calls,
 };
 use sealane_core::time::Millis;
 use std::cmp::Reverse;
@@ -58,6 +58,7 @@ pub fn find(facts: &DiagnosisInput<'_>, history: &mut TrafficHistory) -> Vec<Pro
     capacity::add(&context, &surges, &mut problems);
     problems.extend(egress::find(&mut context));
     problems.extend(agent_disks::find(&context));
+    problems.extend(dns::find(&context));
     problems.extend(undeclared_http::find(&context));
     problems.extend(refused_clients::find(&context, &problems));
     problems.extend(copies::find(&context, &mut grace));

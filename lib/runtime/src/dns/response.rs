@@ -1,7 +1,7 @@
 //! Decides what a nameserver's responses mean for a lookup.
 
 use hickory_proto::op::{Header, Metadata, Query, ResponseCode};
-use hickory_proto::rr::{Name, RData, Record};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -36,6 +36,11 @@ impl DnsResponse {
     #[must_use]
     pub fn is_success(&self) -> bool {
         self.metadata.response_code == ResponseCode::NoError
+    }
+
+    /// Whether the answer section has a record of this type.
+    pub(super) fn has_answer(&self, kind: RecordType) -> bool {
+        self.answers.iter().any(|record| record.record_type() == kind)
     }
 
     /// The chain of CNAME targets that begins at the name in the question.

@@ -344,9 +344,9 @@ fn local(address: IpAddr, destination: &LocalDestination) -> LocalDump {
                 ports.keys().map(|&port| OutboundPortDump { port, candidates: Vec::new(), drain: None });
             ("port-mappings", None, ports.collect())
         }
-        LocalDestination::Unmeshed { .. } | LocalDestination::DeletedService { .. } => {
-            ("unmeshed", None, Vec::new())
-        }
+        LocalDestination::Unmeshed { .. }
+        | LocalDestination::DeletedService { .. }
+        | LocalDestination::FormerlyMeshedPod { .. } => ("unmeshed", None, Vec::new()),
         LocalDestination::Invalid => ("invalid", None, Vec::new()),
     };
     LocalDump { address: address.to_string(), kind, name, ports }

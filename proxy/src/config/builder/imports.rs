@@ -3,10 +3,13 @@
 //! An import that has been used is rebuilt at once after each change, so that it keeps its session pools and its health.
 
 use super::gateway_ports::ImportGatewayPorts;
+use super::local::ServicePort;
 use super::local_name::ImportUser;
 use super::{DirtySet, SnapshotBuilder};
+use crate::config::app_protocol;
 use crate::config::encoded::decode_import;
 use crate::config::items::OutboundItem;
+use crate::config::snapshot::OutboundConfig;
 use crate::config::snapshot::address_index::AddressIndex;
 use crate::config::snapshot::imports::ImportEntry;
 use bytes::Bytes;
@@ -57,6 +60,7 @@ impl SnapshotBuilder {
 
     pub(super) fn delete_import(&mut self, service: &ServiceKey) {
         self.index_import(service, None);
+        self.take_former_endpoints(service);
         self.outbound_items.remove(service);
         self.outbound.remove(service);
         self.local_names.forget(&ImportUser::Import(service.clone()));
@@ -71,9 +75,42 @@ impl SnapshotBuilder {
         {
             let routing = item.routing.as_ref().map(|item| self.routing(item, previous.map(|p| &p.ports)));
             built = OnceLock::from(Arc::new(self.upstreams.outbound(&item, routing.as_ref())));
+            if let Some(previous) = previous {
+                self.update_former_endpoints(&item, previous);
+            }
         }
         self.local_names.finish(ImportUser::Import(service.clone()));
         self.outbound.insert(service, Arc::new(ImportEntry { encoded: entry.encoded.clone(), built }));
+    }
+
+    /// Keeps a route to each endpoint that this proxy dialled directly and that has left the mesh, for as long as the import has it.
+    fn update_former_endpoints(&mut self, item: &OutboundItem, previous: &OutboundConfig) {
+        let (service, former) = (&item.import.service, self.take_former_endpoints(&item.import.service));
+        for candidate in item.import.endpoint_routes() {
+            let CandidateRoute::Direct { address, ports, inbound_port: None, .. } = &candidate.path else {
+                continue;
+            };
+            for port in item.import.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
+                let Some(to) = ports.get(&port.name).map(|target| SocketAddr::new(*address, *target)) else {
+                    continue;
+                };
+                if previous.by_endpoint_address.contains_key(&to) || former.contains(&to) {
+                    let of = ServicePort { cluster: &candidate.cluster, service, port: to.port() };
+                    let (_, route) = self.pod_port(of, *address, app_protocol::declared(port), None);
+                    self.former_endpoints.insert(to, route);
+                }
+            }
+        }
+    }
+
+    /// Removes an import's former endpoints, and returns their addresses.
+    fn take_former_endpoints(&mut self, service: &ServiceKey) -> BTreeSet<SocketAddr> {
+        let of_service = self.former_endpoints.iter().filter(|(_, (owner, _))| owner == service);
+        let addresses = BTreeSet::from_iter(of_service.map(|(address, _)| *address));
+        for address in &addresses {
+            self.former_endpoints.remove(address);
+        }
+        addresses
     }
 
     /// Rebuilds the index of endpoint addresses, after the pod has joined or left the mesh.
@@ -118,7 +155,7 @@ impl SnapshotBuilder {
         let dials_endpoints = self.upstreams.is_meshed && item.foreign.is_none();
         for port in item.import.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
             sockets.extend(item.addresses.iter().map(|address| SocketAddr::new(*address, port.port)));
-            for candidate in &item.import.candidates {
+            for candidate in item.import.endpoint_routes() {
                 if dials_endpoints
                     && self.upstreams.cluster.as_ref() != Some(&candidate.cluster)
                     && let CandidateRoute::Direct { address, ports, inbound_port: Some(_), .. } =

@@ -53,6 +53,7 @@ impl SnapshotBuilder {
             Arc::new(InboundConfig {
                 service,
                 is_local: true,
+                is_headless: false,
                 missing_policy: None,
                 importers,
                 ports,
@@ -105,6 +106,7 @@ impl SnapshotBuilder {
     /// Builds the outbound configuration of a local address.
     pub(super) fn local_destination(&mut self, address: IpAddr, item: &LocalItem) -> LocalDestination {
         let Some(cluster) = self.upstreams.cluster.clone() else { return LocalDestination::Invalid };
+        let previous = self.local.get(&address).cloned();
         match item {
             LocalItem::Service(item) => LocalDestination::Service(self.local_service(
                 &cluster,
@@ -114,7 +116,7 @@ impl SnapshotBuilder {
             )),
             LocalItem::Pod(item) => LocalDestination::Pod(Box::new(self.local_pod(cluster, address, item))),
             LocalItem::PortMappings(ports) => LocalDestination::PortMappings(ports.clone()),
-            LocalItem::Unmeshed { in_cluster } => match self.local.get(&address).map(Arc::as_ref) {
+            LocalItem::Unmeshed { in_cluster } => match previous.as_deref() {
                 Some(LocalDestination::Service(last)) => {
                     LocalDestination::DeletedService { last: last.clone(), deleted_at: Instant::now() }
                 }
@@ -123,6 +125,23 @@ impl SnapshotBuilder {
                 }
                 _ => LocalDestination::Unmeshed { in_cluster: *in_cluster },
             },
+            LocalItem::UnmeshedPod(name) => {
+                let ports = match previous.as_deref() {
+                    Some(LocalDestination::Pod(pod)) if pod.name == *name => {
+                        let ports =
+                            pod.ports.iter().chain(&pod.excluded_ports).map(|(number, (service, port))| {
+                                let of = ServicePort { cluster: &cluster, service, port: *number };
+                                self.pod_port(of, address, port.protocol, None)
+                            });
+                        ports.collect()
+                    }
+                    Some(LocalDestination::FormerlyMeshedPod { name: last, ports }) if last == name => {
+                        ports.clone()
+                    }
+                    _ => return LocalDestination::Unmeshed { in_cluster: true },
+                };
+                LocalDestination::FormerlyMeshedPod { name: name.clone(), ports }
+            }
             LocalItem::Invalid => LocalDestination::Invalid,
         }
     }
@@ -238,24 +257,34 @@ impl SnapshotBuilder {
 
     fn local_pod(&mut self, cluster: ClusterName, address: IpAddr, item: &LocalPodItem) -> LocalPod {
         let meshed = &item.meshed;
-        let mut ports = BTreeMap::new();
-        for (port, service) in item.ports.iter().filter(|(port, _)| meshed.serves(port.port)) {
+        let all = item.ports.iter().map(|(port, service)| {
             let of = ServicePort { cluster: &cluster, service, port: port.port };
-            let application = SocketAddr::new(address, port.port);
-            let endpoint =
-                LocalEndpointItem { meshed: Some(meshed.clone()), ..LocalEndpointItem::at(application) };
-            let choice = self.endpoint_choice(of, &endpoint);
-            let outbound = Arc::new(OutboundPort::new(app_protocol::declared(port), vec![choice]));
-            ports.insert(port.port, (service.clone(), outbound));
-        }
+            self.pod_port(of, address, app_protocol::declared(port), Some(meshed))
+        });
+        let (ports, excluded_ports) = all.partition(|(port, _)| meshed.serves(*port));
         LocalPod {
             name: item.name.clone(),
             ports,
+            excluded_ports,
             direct_ports: meshed.direct_ports.iter().copied().chain([meshed.inbound_port]).collect(),
             sidecar: self.sidecar_dial(&cluster, SocketAddr::new(address, meshed.inbound_port), meshed),
             unlisted: Mutex::default(),
             cluster,
         }
+    }
+
+    /// Builds one entry of [`PodPorts`](crate::config::snapshot::local::PodPorts).
+    pub(super) fn pod_port(
+        &mut self,
+        of: ServicePort<'_>,
+        address: IpAddr,
+        protocol: AppProtocol,
+        meshed: Option<&MeshedPeer>,
+    ) -> (u16, (ServiceKey, Arc<OutboundPort>)) {
+        let application = SocketAddr::new(address, of.port);
+        let endpoint = LocalEndpointItem { meshed: meshed.cloned(), ..LocalEndpointItem::at(application) };
+        let choice = self.endpoint_choice(of, &endpoint);
+        (of.port, (of.service.clone(), Arc::new(OutboundPort::new(protocol, vec![choice]))))
     }
 
     /// Builds the choice for one endpoint: mTLS if its sidecar serves the port, and plaintext otherwise.

@@ -136,7 +136,7 @@ impl UpstreamBuilder {
         for endpoint in endpoints {
             let leads = |choice: &&Arc<UpstreamChoice>| choice.via.endpoint() == Some(endpoint);
             let mut routes: Vec<Arc<UpstreamChoice>> = choices.iter().filter(leads).cloned().collect();
-            for candidate in &item.import.candidates {
+            for candidate in item.import.endpoint_routes() {
                 let CandidateRoute::Gateway { weights, endpoints, .. } = &candidate.path else { continue };
                 if weights.contains_key(&port.name) && endpoints.iter().any(|(id, _)| id == endpoint) {
                     routes.extend(self.choice_for_endpoint(item, port, candidate, endpoint));
@@ -364,13 +364,19 @@ impl UpstreamBuilder {
         if !self.is_meshed {
             return;
         }
+        let mut unready = Vec::new();
+        for candidate in item.import.headless.iter().flat_map(|headless| &headless.unready) {
+            self.choices(&item.import.service, port, (candidate, item.traffic), &mut unready);
+        }
         let mut direct: BTreeMap<(&ClusterName, &EndpointId), &Arc<UpstreamChoice>> = BTreeMap::new();
-        for choice in choices.iter().filter(|choice| self.cluster.as_ref() != Some(&choice.cluster)) {
+        for choice in
+            choices.iter().chain(&unready).filter(|choice| self.cluster.as_ref() != Some(&choice.cluster))
+        {
             if let UpstreamRoute::Direct(id) = &choice.via {
                 direct.insert((&choice.cluster, id), choice);
             }
         }
-        for candidate in &item.import.candidates {
+        for candidate in item.import.endpoint_routes() {
             if let CandidateRoute::Direct { id, address, ports, .. } = &candidate.path
                 && let Some(app_port) = ports.get(&port.name)
                 && let Some(choice) = direct.get(&(&candidate.cluster, id))

@@ -52,6 +52,8 @@ pub(crate) enum LocalItem {
     PortMappings(BTreeMap<u16, SocketAddr>),
     /// A negative answer: the address is neither a cluster IP nor a meshed pod. It may still belong to the cluster.
     Unmeshed { in_cluster: bool },
+    /// A negative answer for the address of this pod, as `namespace/name`.
+    UnmeshedPod(String),
     /// The agent's answer is invalid, so calls to the address are refused.
     Invalid,
 }
@@ -254,6 +256,7 @@ pub(super) fn destination(message: wire::LocalDestination) -> Result<(IpAddr, Lo
         Some(Kind::PortMappings(all)) => {
             LocalItem::PortMappings(all.ports.iter().map(port_mapping).collect::<Result<_, _>>()?)
         }
+        None if !message.unmeshed_pod.is_empty() => LocalItem::UnmeshedPod(message.unmeshed_pod),
         None => LocalItem::Unmeshed { in_cluster: message.in_cluster },
     };
     Ok((address(&message.address, "address")?, item))

@@ -234,6 +234,7 @@ impl ConfigSnapshot {
             LocalDestination::Pod(_)
             | LocalDestination::PortMappings(_)
             | LocalDestination::DeletedService { .. }
+            | LocalDestination::FormerlyMeshedPod { .. }
             | LocalDestination::Unmeshed { .. }
             | LocalDestination::Invalid => None,
         }

@@ -2,12 +2,16 @@
 //!
 //! Invariant: snapshots share an entry only if each of them would build the same state from it.
 
-use super::OutboundConfig;
+use super::{OutboundConfig, OutboundPort};
 use bytes::Bytes;
 use imbl::OrdMap;
 use sealane_core::name::ServiceKey;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+
+/// Plaintext routes to endpoints of imports, by the application's address.
+pub(crate) type FormerEndpoints = OrdMap<SocketAddr, (ServiceKey, Arc<OutboundPort>)>;
 
 /// Builds the runtime state of encoded imports, with the peers and settings of one snapshot.
 pub(crate) trait BuildImport: fmt::Debug + Send + Sync {

@@ -102,6 +102,8 @@ pub(crate) enum LocalDestination {
     PortMappings(BTreeMap<u16, SocketAddr>),
     /// A negative answer for a former cluster IP. Only open HTTP connections still reach its endpoints.
     DeletedService { last: LocalService, deleted_at: Instant },
+    /// A negative answer for a pod that has left the mesh. Only open HTTP connections use these ports, in plaintext.
+    FormerlyMeshedPod { name: String, ports: PodPorts },
     /// A negative answer: calls are forwarded unchanged. EgressPolicies apply unless the address is `in_cluster`.
     Unmeshed { in_cluster: bool },
     /// The agent's answer is invalid: calls are refused.
@@ -135,6 +137,9 @@ pub(crate) struct AuthorizerService {
     pub(crate) affinity: SessionAffinity,
 }
 
+/// The ports of a pod that a Service leads to, with that Service.
+pub(crate) type PodPorts = BTreeMap<u16, (ServiceKey, Arc<OutboundPort>)>;
+
 /// A meshed pod.
 #[derive(Debug)]
 pub(crate) struct LocalPod {
@@ -142,8 +147,10 @@ pub(crate) struct LocalPod {
     pub(crate) name: String,
     /// The proxy's own cluster.
     pub(crate) cluster: ClusterName,
-    /// The ports that a Service leads to, with that Service.
-    pub(crate) ports: BTreeMap<u16, (ServiceKey, Arc<OutboundPort>)>,
+    /// The ports that its proxy serves.
+    pub(crate) ports: PodPorts,
+    /// The ports that it excludes from the mesh. Only HTTP connections from before the exclusion use them, in plaintext.
+    pub(crate) excluded_ports: PodPorts,
     /// The ports that are dialled directly.
     pub(crate) direct_ports: BTreeSet<u16>,
     /// The dial settings for the sidecar. Each unlisted port gets a copy with its own server name and session pool.

@@ -2,7 +2,7 @@
 
 use super::recorder::OutboundRecorder;
 use super::selector::ServiceSelector;
-use super::{HttpClient, deleted_service};
+use super::{HttpClient, former_destination};
 use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::destination::ResolvedDestination;
 use crate::outbound::inspection::Inspection;
@@ -40,7 +40,7 @@ impl<'a> OutboundDispatch<'a> {
         let snapshot = client.context.current.load();
         let (mut resolved, mut is_last_request) = (snapshot.resolve(destination), false);
         if resolved.is_none()
-            && let Some(draining) = deleted_service::resolve(&snapshot, destination)
+            && let Some(draining) = former_destination::resolve(&snapshot, destination)
         {
             (resolved, is_last_request) = (Some(draining.resolved), draining.is_last_request);
         }

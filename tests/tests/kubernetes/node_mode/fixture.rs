@@ -18,7 +18,7 @@ pub(super) const SECOND_NODE: &str = "east-2";
 /// The start of the line with which `server` answers at [`GREETING_PORT`]. No manifest contains it.
 pub(super) const GREETING: &str = "greeting of server";
 const GREETING_PORT: u16 = 8093;
-const HTTP_PORT: u16 = 8080;
+pub(super) const HTTP_PORT: u16 = 8080;
 
 pub(super) async fn eventually(what: &str, condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let waited = until_true(what, POD_START_TIMEOUT, condition).await?;

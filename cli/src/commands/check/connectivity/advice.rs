@@ -48,7 +48,7 @@ pub(super) fn advice(
     let explains = |cause: &Cause| {
         cause.code != Code::CallsFail.as_str() && called_cluster(hops) == Some(&cause.cluster)
     };
-    if causes.iter().any(explains) { None } else { hint(failure) }
+    if failure.step != TestCallStep::Name && causes.iter().any(explains) { None } else { hint(failure) }
 }
 
 /// The advice for a call that failed at this step.
@@ -92,6 +92,10 @@ pub(super) fn hint(failure: TestCallFailure<'_>) -> Option<String> {
 /// The default troubleshooting hint for a failed step of a test call.
 fn usual_hint(step: TestCallStep) -> Option<&'static str> {
     Some(match step {
+        TestCallStep::Name => {
+            "`sealane dns plan --kube-context CONTEXT` shows what the cluster's DNS server lacks, and `sealane explain` why an import \
+             has no address. The next steps use no DNS"
+        }
         TestCallStep::View => {
             "`sealane explain` says why callers of this cluster have no route to the service"
         }

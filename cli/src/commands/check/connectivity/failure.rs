@@ -5,6 +5,7 @@ use sealane_api::ask::{Hop, TestCallFailureReason};
 /// A step of a test call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TestCallStep {
+    Name,
     View,
     Identity,
     Route,
@@ -20,6 +21,7 @@ pub(super) enum TestCallStep {
 impl TestCallStep {
     pub(super) fn of(hop: &Hop) -> Self {
         match hop.name.as_str() {
+            "name" => TestCallStep::Name,
             "view" => TestCallStep::View,
             "identity" => TestCallStep::Identity,
             "route" => TestCallStep::Route,
@@ -52,6 +54,8 @@ impl<'a> TestCallFailure<'a> {
     /// The first failed step; `None` if all passed.
     pub(super) fn find(hops: &'a [Hop], reported: Option<TestCallFailureReason>) -> Option<Self> {
         let (hop, message) = hops.iter().find_map(|hop| Some((hop, hop.failed.as_deref()?)))?;
+        // The proxy's steps go on after the name, and it reports the reason of its own.
+        let reported = reported.filter(|_| TestCallStep::of(hop) != TestCallStep::Name);
         let reason = reported.unwrap_or_else(|| legacy_reason(hop, message));
         let status =
             message.split_once(" HTTP/").and_then(|(_, line)| line.split([' ', ':']).nth(1)?.parse().ok());

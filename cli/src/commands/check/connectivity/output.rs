@@ -21,7 +21,7 @@ pub(super) struct TestCallReport {
     pub(super) from: String,
     /// The identity of the proxy that made the test call.
     pub(super) proxy: String,
-    /// The steps of the test call. The list ends at the first failed step.
+    /// The steps of the test call. The list ends at the first failed step after the name.
     pub(super) hops: Vec<Hop>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) path: Option<Box<TestCallPath>>,
@@ -71,14 +71,20 @@ fn detail(text: &str) -> String {
 pub(super) fn text(report: &TestCallReport) -> String {
     let TestCallReport { ok, service, from, proxy, hops, path, hint, notes, .. } = report;
     let mut text = format!("{service} from {from}, called by {}\n", one_line(proxy.clone()));
-    text.extend(hops.iter().map(|hop| step_lines(hop, path.as_deref())));
+    let failed = hops.iter().position(|hop| hop.failed.is_some());
+    let (until_failure, later) = hops.split_at(failed.map_or(hops.len(), |at| at + 1));
+    text.extend(until_failure.iter().map(|hop| step_lines(hop, path.as_deref())));
     text.extend(hint.as_deref().map(detail));
+    text.extend(later.iter().map(|hop| step_lines(hop, path.as_deref())));
     text.push_str(&caller_lines(report));
     text.push_str(&cause_lines(report));
     text.extend(notes.iter().map(|note| format!("\n{}", one_line(note.clone()))));
     let has_passed = !hops.is_empty() && hops.iter().all(|hop| hop.failed.is_none());
     text.push_str(match (ok, has_passed, has_step(hops, TestCallStep::Answer)) {
         (true, ..) => "\nthe call succeeded",
+        _ if failed.is_some_and(|at| TestCallStep::of(&hops[at]) == TestCallStep::Name) => {
+            "\ncalls by the service's name fail"
+        }
         (false, true, true) => "\nthe test request passed, but callers of this service fail",
         (false, true, false) => "\nthe test connection passed, but callers of this service fail",
         (false, false, true) => "\nthe request failed",

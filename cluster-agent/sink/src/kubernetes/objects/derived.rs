@@ -103,13 +103,14 @@ pub fn body(
 pub fn body_of_endpoint(
     import: &Import,
     endpoint: &EndpointId,
+    ports: &[Port],
     family: IpFamily,
     owner: Value,
     extra_metadata: &ExtraServiceMetadata,
 ) -> Value {
     let spec = json!({
         "type": "ClusterIP",
-        "ports": import.ports.iter().map(port).collect::<Vec<_>>(),
+        "ports": ports.iter().map(port).collect::<Vec<_>>(),
         "ipFamilies": [family.as_str()],
         "ipFamilyPolicy": "SingleStack",
         "sessionAffinity": SessionAffinity::None.as_str(),

@@ -5,19 +5,15 @@
 //! import.
 
 use super::backends::SliceBackend;
+use super::instances::{self, MAX_REMOTE_INSTANCES};
 use sealane_agent_model::desired::family_of;
 use sealane_agent_model::gateway_ports::{
     GATEWAY_PORT_RANGE, GatewayPortKey, GatewayPortMap, OpenGatewayPorts,
 };
 use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier};
-use sealane_core::name::{ClusterName, EndpointId, Hostname, PortName};
+use sealane_core::name::{ClusterName, EndpointId, PortName};
 use sealane_core::view::{CandidateRoute, Import};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-
-/// Limit on a headless import's endpoints that get a local address. Each uses a Service address, and a small cluster has
-/// only a few thousand.
-pub const MAX_REMOTE_INSTANCES: usize = 64;
 
 /// The slice annotation that maps import ports to gateway ports, as `80=20001,443=20002`.
 pub const GATEWAY_PORTS_ANNOTATION: &str = "sealane.dev/doors";
@@ -39,19 +35,6 @@ pub struct RemoteClusterRoute {
     /// The IP family of the empty EndpointSlice that records the gateway port assignments while no gateway listens on those
     /// ports.
     pub family: IpFamily,
-}
-
-/// An endpoint of a headless import in another network.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemoteInstance<'a> {
-    /// The endpoint's cluster.
-    pub cluster: &'a ClusterName,
-    /// The endpoint's failover tier.
-    pub tier: Tier,
-    /// The endpoint's hostname.
-    pub hostname: Option<&'a Hostname>,
-    /// The ports of the import on which this remote endpoint can be called, by port name.
-    pub ports: BTreeMap<&'a PortName, u16>,
 }
 
 /// The import's TCP ports that have an entry in `shares`, a gateway's load balancing weights by port. Gateways carry only
@@ -122,76 +105,16 @@ impl RemoteClusterRoute {
     }
 }
 
-/// The endpoints of a headless import in other networks.
-#[must_use]
-pub fn instances(import: &Import) -> BTreeMap<&EndpointId, RemoteInstance<'_>> {
-    let mut instances: BTreeMap<&EndpointId, RemoteInstance<'_>> = BTreeMap::new();
-    for candidate in &import.candidates {
-        let CandidateRoute::Gateway { weights, endpoints, .. } = &candidate.path else { continue };
-        for (id, hostname) in endpoints {
-            let (cluster, tier, hostname) = (&candidate.cluster, candidate.tier, hostname.as_ref());
-            let fresh = || RemoteInstance { cluster, tier, hostname, ports: BTreeMap::new() };
-            let ports = tcp_ports(import, weights).map(|port| (&port.name, port.port));
-            instances.entry(id).or_insert_with(fresh).ports.extend(ports);
-        }
-    }
-    instances
-}
-
-impl RemoteInstance<'_> {
-    /// The endpoint's gateway ports, by the import's port names; empty while any is missing.
-    #[must_use]
-    pub fn gateway_ports(
-        &self,
-        import: &Import,
-        id: &EndpointId,
-        gateway_ports: &GatewayPortMap,
-    ) -> BTreeMap<PortName, u16> {
-        let key =
-            |port: u16| GatewayPortKey { service: import.service.clone(), endpoint: Some(id.clone()), port };
-        let mapped_ports = self
-            .ports
-            .iter()
-            .map(|(name, port)| Some((PortName::clone(name), *gateway_ports.get(&key(*port))?)));
-        mapped_ports.collect::<Option<_>>().unwrap_or_default()
-    }
-
-    /// The endpoint as a backend at its local address.
-    #[must_use]
-    pub fn backend(&self, address: IpAddr) -> SliceBackend {
-        SliceBackend {
-            tier: self.tier,
-            draining: false,
-            cluster: self.cluster.clone(),
-            address,
-            ports: self.ports.iter().map(|(name, port)| (PortName::clone(name), *port)).collect(),
-            zone: None,
-            in_local_zone: false,
-            hostname: self.hostname.cloned(),
-            node: None,
-            is_gateway: false,
-        }
-    }
-}
-
-/// The gateway ports that an import needs. `has` says which endpoints already have ports; they are preferred when a headless
-/// import has more than `MAX_REMOTE_INSTANCES` endpoints.
+/// The gateway ports that an import needs. `has_address` is that of [`instances::required_gateway_ports`].
 #[must_use]
 pub fn required_gateway_ports(
     import: &Import,
-    has: impl Fn(&EndpointId) -> bool,
+    has_address: impl Fn(&EndpointId) -> bool,
 ) -> BTreeSet<GatewayPortKey> {
-    let mut wanted = BTreeSet::new();
-    let service = &import.service;
     if import.service_type == ServiceType::Headless {
-        let mut instances: Vec<(&EndpointId, RemoteInstance<'_>)> = instances(import).into_iter().collect();
-        instances.sort_by_key(|(id, _)| !has(id));
-        for (id, instance) in instances.into_iter().take(MAX_REMOTE_INSTANCES) {
-            let key = |port| GatewayPortKey { service: service.clone(), endpoint: Some(id.clone()), port };
-            wanted.extend(instance.ports.into_values().map(key));
-        }
-        return wanted;
+        return instances::required_gateway_ports(import, has_address);
     }
+    let (mut wanted, service) = (BTreeSet::new(), &import.service);
     for candidate in &import.candidates {
         let CandidateRoute::Gateway { weights, .. } = &candidate.path else { continue };
         let key = |port: &Port| GatewayPortKey { service: service.clone(), endpoint: None, port: port.port };
@@ -212,10 +135,13 @@ pub fn shortage(import: &Import, gateway_ports: &GatewayPortMap, address_budget:
     let exhausted =
         format!("this cluster's gateways have no port from {first} to {last} left; {IMPORT_FEWER_ADVICE}");
     if import.service_type == ServiceType::Headless {
-        let all = instances(import);
+        let mut all = import.remote_instances();
+        all.retain(|_, instance| instance.ready.is_some());
         let without = all
             .iter()
-            .filter(|(id, instance)| instance.gateway_ports(import, id, gateway_ports).is_empty())
+            .filter(|(id, instance)| {
+                instances::gateway_ports(import, (id, instance), gateway_ports).is_empty()
+            })
             .count();
         let count = all.len();
         let why = if count > MAX_REMOTE_INSTANCES {
@@ -326,7 +252,7 @@ mod tests {
     #[test]
     fn endpoints_keep_their_gateway_ports_at_the_limit() {
         let many = headless(MAX_REMOTE_INSTANCES + 6);
-        let last = instances(&many).into_keys().next_back().unwrap().clone();
+        let last = many.remote_instances().into_keys().next_back().unwrap().clone();
         let key = GatewayPortKey { service: name("shop/db"), endpoint: Some(last.clone()), port: 80 };
         assert!(!required_gateway_ports(&many, |_| false).contains(&key));
         let chosen = required_gateway_ports(&many, |id| *id == last);

@@ -12,13 +12,15 @@ use sealane_agent_model::desired::{endpoint_conditions, family_of, slice_name, s
 use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
-use sealane_core::name::{ClusterName, PortName, TopologyName};
+use sealane_core::name::{ClusterName, PortName, ServiceKey, TopologyName};
+use sealane_core::net::sni::CLUSTERSET_ZONE;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The label by which kube-proxy finds the slices of a Service.
 pub const KUBE_PROXY_SERVICE_LABEL: &str = "kubernetes.io/service-name";
+const MAX_LABEL_VALUE_BYTES: usize = 63;
 
 /// The zone hint of an endpoint that has no zone, or one without local nodes. kube-proxy honors hints only if every endpoint
 /// has one. Its real zone name is unsafe, because a local zone in another region may have the same name.
@@ -62,7 +64,7 @@ pub fn slices(
     far: &[RemoteClusterRoute],
     derived: &str,
     observed: &ServiceObjects,
-    missing: &UnsupportedFields,
+    (own, missing): (&ClusterName, &UnsupportedFields),
 ) -> Vec<DesiredSlice> {
     let import = &outbound.import;
     let headless = import.service_type == ServiceType::Headless;
@@ -106,7 +108,7 @@ pub fn slices(
             slices.push(DesiredSlice {
                 name: name(&base, number),
                 chosen: group.chosen,
-                labels: labels(outbound, group, derived),
+                labels: labels(&import.service, group, derived, own),
                 annotations: annotations(outbound, group),
                 family: group.family,
                 endpoints,
@@ -205,17 +207,39 @@ fn endpoint(backend: &SliceBackend, headless: bool, hints: Option<TopologyHints>
     endpoint
 }
 
-fn labels(outbound: &OutboundService, group: &SliceGroupKey, derived: &str) -> BTreeMap<String, String> {
+fn labels(
+    service: &ServiceKey,
+    group: &SliceGroupKey,
+    derived: &str,
+    own: &ClusterName,
+) -> BTreeMap<String, String> {
     let label = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-    let mut labels = BTreeMap::from([
-        label(SLICE_SERVICE, outbound.import.service.name.as_str()),
+    let kube_proxy_service = match group.chosen {
+        true => derived.to_owned(),
+        false => reverse_dns_label(service, &group.cluster, own),
+    };
+    BTreeMap::from([
+        label(SLICE_SERVICE, service.name.as_str()),
         label(SLICE_SOURCE, group.cluster.as_str()),
         label(SLICE_MANAGER, MANAGER_NAME),
-    ]);
-    if group.chosen {
-        labels.extend([label(KUBE_PROXY_SERVICE_LABEL, derived)]);
+        label(KUBE_PROXY_SERVICE_LABEL, &kube_proxy_service),
+    ])
+}
+
+/// The value of [`KUBE_PROXY_SERVICE_LABEL`] on a slice that belongs to no Service (ADR 79).
+///
+/// CoreDNS makes a PTR record of every ready address in every slice, with this value in its name. Without one, it answers no PTR
+/// query for the address. No Service can have these values as its name. In capitals, the name equals the one that a local pod has.
+fn reverse_dns_label(service: &ServiceKey, cluster: &ClusterName, own: &ClusterName) -> String {
+    let (capitals, dotted) =
+        (service.name.as_str().to_ascii_uppercase(), format!("{cluster}.{}", service.name));
+    if cluster == own && capitals != service.name.as_str() {
+        capitals
+    } else if dotted.len() <= MAX_LABEL_VALUE_BYTES {
+        dotted
+    } else {
+        CLUSTERSET_ZONE.to_owned()
     }
-    labels
 }
 
 /// The annotation that records a slice's gateway ports. All agent replicas, including the next leader, learn the assignments

@@ -36,7 +36,9 @@ impl ServicePlanner<'_> {
         let backends: Vec<_> =
             far.iter().flat_map(|far| far.backends(&self.listening, &readiness.families)).collect();
         self.desired_addresses.extend(backends.iter().map(|backend| backend.address));
-        for slice in slices(outbound, &backends, &far, name, observed, &self.context.missing) {
+        for slice in
+            slices(outbound, &backends, &far, name, observed, (&self.context.cluster, &self.context.missing))
+        {
             self.slice(slice, &owner);
         }
     }

@@ -1,19 +1,19 @@
 //! The endpoints of a headless import in other networks. Each gets a local address from its own Service, which routes to
 //! this cluster's gateways, which forward to that endpoint only. The import's name resolves to these addresses, never to the
-//! endpoint's own, which may belong to another pod here.
+//! endpoint's own, which may belong to another pod here. An endpoint that is not ready keeps its Service, and leaves only DNS.
 
 use super::ServicePlanner;
 use crate::kubernetes::cache::object::{ObjectKey, ObservedObject, SinkKind};
 use crate::kubernetes::objects::backends::SliceBackend;
 use crate::kubernetes::objects::derived;
-use crate::kubernetes::objects::remote_networks::{self, RemoteInstance};
 use crate::kubernetes::objects::slices::{DesiredSlice, KUBE_PROXY_SERVICE_LABEL};
-use sealane_agent_model::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
+use crate::kubernetes::objects::{instances, remote_networks};
+use sealane_agent_model::desired::{ConditionDraft, endpoint_conditions, family_of, slice_name, slice_ports};
 use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SOURCE};
-use sealane_core::model::service::{IpFamily, ServiceType};
+use sealane_core::model::service::{IpFamily, Port, ServiceType};
 use sealane_core::name::{EndpointId, PortName};
-use sealane_core::view::Import;
+use sealane_core::view::{CandidateRoute, Import, RemoteInstance};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,14 +33,39 @@ struct InstanceRoute<'a> {
 }
 
 impl ServicePlanner<'_> {
-    /// Whether this cluster's gateways accept calls for this import from clients of these IP families.
-    pub(super) fn has_open_gateway_ports(&self, import: &Import, families: &[IpFamily]) -> bool {
-        match import.service_type {
-            ServiceType::ClusterSetIp => {
-                self.listening.keys().any(|gateway| families.contains(&family_of(*gateway)))
-            }
-            ServiceType::Headless => {
-                self.instance_routes(import).iter().any(|route| self.address(route).is_some())
+    /// Whether this cluster's gateways accept calls for this import from clients of these IP families. For a headless import, it
+    /// is enough that a gateway runs: it opens the ports of each endpoint when that needs them.
+    pub(super) fn has_gateways_for(&self, import: &Import, families: &[IpFamily]) -> bool {
+        let running = self.context.gateways.listening.keys();
+        let mut gateways =
+            self.listening.keys().chain(running.filter(|_| import.service_type == ServiceType::Headless));
+        gateways.any(|gateway| families.contains(&family_of(*gateway)))
+    }
+
+    /// Whether all ready endpoints of a headless import are in other networks, and none of them has an address yet.
+    pub(super) fn awaits_first_address(&self, import: &Import) -> bool {
+        let has_address =
+            |route: &InstanceRoute<'_>| route.instance.ready.is_some() && self.address(route).is_some();
+        import.service_type == ServiceType::Headless
+            && import
+                .candidates
+                .iter()
+                .all(|candidate| matches!(candidate.path, CandidateRoute::Gateway { .. }))
+            && !self.instance_routes(import).iter().any(has_address)
+    }
+
+    /// Records a Warning when the `Ready` condition begins to name a collision of ports.
+    pub(super) fn warn_of_port_collisions(
+        &mut self,
+        import: &Import,
+        key: &ObjectKey,
+        current: &ObservedObject,
+        ready: &ConditionDraft,
+    ) {
+        for sentence in instances::port_collisions(import) {
+            let is_known = current.conditions.iter().any(|condition| condition.message.contains(&sentence));
+            if ready.message.contains(&sentence) && !is_known {
+                self.record_event(key, current, true, "PortCollision", sentence);
             }
         }
     }
@@ -53,14 +78,15 @@ impl ServicePlanner<'_> {
             // If the endpoint already has a Service, keep the IP family of that Service's address.
             let address = self.derived(&service).and_then(|seen| seen.addresses.first());
             let family = address.map_or(first, |address| family_of(*address));
-            let gateway_ports = instance.gateway_ports(import, id, &self.feedback.gateway_ports);
+            let gateway_ports =
+                instances::gateway_ports(import, (id, &instance), &self.feedback.gateway_ports);
             let all =
                 |open: &BTreeSet<u16>| gateway_ports.values().all(|gateway_port| open.contains(gateway_port));
             let gateways = self.listening.iter().filter(|(at, open)| family_of(**at) == family && all(open));
             let gateways = gateways.map(|(gateway, _)| *gateway).collect();
             InstanceRoute { id, instance, gateway_ports, gateways, family, service }
         };
-        let routes = remote_networks::instances(import).into_iter().map(route);
+        let routes = import.remote_instances().into_iter().map(route);
         routes.filter(|route| !route.gateway_ports.is_empty()).collect()
     }
 
@@ -81,8 +107,11 @@ impl ServicePlanner<'_> {
         let (observed, mut backends) = (self.observed, Vec::new());
         for route in self.instance_routes(import) {
             self.desired_addresses.extend(&route.gateways);
-            self.slice(self.slice_of(import, &route), &owner);
-            backends.extend(self.address(&route).map(|address| route.instance.backend(address)));
+            let added = instances::added_ports(&route.instance);
+            self.slice(self.slice_of(import, &route, &added), &owner);
+            backends.extend(
+                self.address(&route).and_then(|address| instances::backend(&route.instance, address)),
+            );
             let service = observed.get(&route.service);
             // Do not use up a Service address before a gateway routes to the endpoint.
             if service.is_none() && route.gateways.is_empty() {
@@ -95,6 +124,7 @@ impl ServicePlanner<'_> {
             let body = derived::body_of_endpoint(
                 import,
                 route.id,
+                &instances::service_ports(import, &added),
                 route.family,
                 owner.clone(),
                 &self.context.extra_metadata,
@@ -106,7 +136,17 @@ impl ServicePlanner<'_> {
 
     /// The EndpointSlice that lists the local gateways which forward to one remote endpoint. It also records the gateway
     /// ports. It lacks the import's label, so that DNS servers do not take the gateways for the import's endpoints.
-    fn slice_of(&self, import: &Import, route: &InstanceRoute<'_>) -> DesiredSlice {
+    fn slice_of(
+        &self,
+        import: &Import,
+        route: &InstanceRoute<'_>,
+        added: &[(Port, &PortName)],
+    ) -> DesiredSlice {
+        let (mut ports, mut targets) = (import.ports.clone(), route.gateway_ports.clone());
+        for (port, original) in added {
+            targets.extend(route.gateway_ports.get(*original).map(|target| (port.name.clone(), *target)));
+            ports.push(port.clone());
+        }
         let text = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let gateway_ports = remote_networks::format_ports_annotation(&import.ports, &route.gateway_ports);
         let endpoint =
@@ -126,7 +166,7 @@ impl ServicePlanner<'_> {
             ]),
             family: route.family,
             endpoints: route.gateways.iter().map(endpoint).collect(),
-            ports: slice_ports(&import.ports, &route.gateway_ports).iter().map(|port| json!(port)).collect(),
+            ports: slice_ports(&ports, &targets).iter().map(|port| json!(port)).collect(),
         }
     }
 }

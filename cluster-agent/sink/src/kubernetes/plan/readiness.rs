@@ -1,8 +1,8 @@
 //! Computes an import's addresses and its `Ready` condition.
 
-use super::{ServicePlanner, WAITING_FOR_ADDRESS_MESSAGE, taken_message};
+use super::{ServicePlanner, WAITING_FOR_ADDRESS_MESSAGE, WAITING_FOR_GATEWAYS_MESSAGE, taken_message};
 use crate::kubernetes::cache::object::ObjectKey;
-use crate::kubernetes::objects::{derived, remote_networks};
+use crate::kubernetes::objects::{derived, instances, remote_networks};
 use sealane_agent_model::catalog::EXIT_ADDRESS;
 use sealane_agent_model::desired::{ConditionDraft, family_of, shorten, with_notes};
 use sealane_agent_model::proxy_config::OutboundService;
@@ -75,13 +75,12 @@ impl ServicePlanner<'_> {
         let context = ReachContext::of(import, ImportDataplane::KubeProxy, |cluster| {
             self.sources.common.has_gateways(cluster)
         });
-        let gaps =
-            match reach(import, &context.with_gateway_ports(self.has_open_gateway_ports(import, families))) {
-                Ok(gaps) => gaps,
-                Err(UnreachableImport { reason, message }) => {
-                    return ConditionDraft::new("Ready", "False", &reason, shorten(message));
-                }
-            };
+        let gaps = match reach(import, &context.with_gateway_ports(self.has_gateways_for(import, families))) {
+            Ok(gaps) => gaps,
+            Err(UnreachableImport { reason, message }) => {
+                return ConditionDraft::new("Ready", "False", &reason, shorten(message));
+            }
+        };
         if let Some((clusters, theirs)) = of_other_families(&outbound.import, families) {
             let clusters = clusters.into_iter().map(ClusterName::as_str).collect::<Vec<_>>().join(", ");
             let (theirs, ours) = (show(&theirs.into_iter().collect::<Vec<_>>()), show(families));
@@ -96,6 +95,9 @@ impl ServicePlanner<'_> {
             remote_networks::shortage(import, &self.feedback.gateway_ports, self.context.address_budget);
         if let Some(message) = short.filter(|_| !self.context.gateways.listening.is_empty()) {
             return ConditionDraft::new("Ready", "False", "Failed", message);
+        }
+        if self.awaits_first_address(import) {
+            return ConditionDraft::new("Ready", "False", "Pending", WAITING_FOR_GATEWAYS_MESSAGE.to_owned());
         }
         ConditionDraft::new("Ready", "True", "Ready", ready_message(&outbound.import, &gaps))
     }
@@ -126,7 +128,7 @@ impl ServicePlanner<'_> {
     }
 }
 
-/// The message of a ready import: its exporters, and any reachability gaps.
+/// The message of a ready import: its exporters, and any collisions of ports and reachability gaps.
 fn ready_message(import: &Import, gaps: &ReachabilityGaps) -> String {
     let clusters: Vec<&str> = import.clusters.iter().map(ClusterName::as_str).collect();
     let mut message = format!("exported by {}", clusters.join(", "));
@@ -135,7 +137,10 @@ fn ready_message(import: &Import, gaps: &ReachabilityGaps) -> String {
             "; internalTrafficPolicy Local: a client without a proxy reaches only endpoints on its own node",
         );
     }
-    with_notes(message, &gaps.sentences())
+    with_notes(
+        message,
+        &Vec::from_iter(instances::port_collisions(import).into_iter().chain(gaps.sentences())),
+    )
 }
 
 /// The clusters and IP families of the endpoints, if there are some and none is in `families`. A gateway or an exit counts as

@@ -180,7 +180,11 @@ fn served(api: &InMemoryApiServer) -> Vec<String> {
                 .iter()
                 .map(|p| format!("{}={}", p["name"].as_str().unwrap(), p["port"]))
                 .collect();
-            let chosen = if labels[KUBE_PROXY_SERVICE_LABEL].is_string() { "chosen" } else { "known" };
+            let chosen = if labels[KUBE_PROXY_SERVICE_LABEL].as_str().unwrap().starts_with("derived-") {
+                "chosen"
+            } else {
+                "known"
+            };
             format!("{cluster} {} {} {chosen}", addresses.join("+"), ports.join("+"))
         })
         .collect();
@@ -695,7 +699,7 @@ fn a_headless_import_has_hostnames_and_no_address() {
     let [slice] = &slices_of(&api)[..] else { panic!("one slice") };
     assert_eq!(slice["endpoints"][0]["hostname"], json!("web-0"));
     assert_eq!(slice["metadata"]["ownerReferences"][0]["kind"], json!("ServiceImport"));
-    assert_eq!(slice["metadata"]["labels"][KUBE_PROXY_SERVICE_LABEL], Value::Null);
+    assert_eq!(slice["metadata"]["labels"][KUBE_PROXY_SERVICE_LABEL], "west.web");
     let import = &api.objects[&key(SinkKind::Import, "web")];
     assert_eq!((&import["spec"]["type"], &import["spec"]["ips"]), (&json!("Headless"), &Value::Null));
 }

@@ -6,6 +6,7 @@ use super::{MAX_CONCURRENT_RECONCILES, SinkReconciler, UNMANAGED_OBJECT_RECHECK_
 use crate::kubernetes::cache::object::SinkKind;
 use crate::kubernetes::messages::conflict;
 use crate::kubernetes::objects::remote_networks;
+use sealane_agent_model::gateway_ports::GatewayPortMap;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -34,6 +35,45 @@ impl SinkReconciler {
         None
     }
 
+    /// Allocates a service's gateway ports, and says whether some are missing.
+    fn grant_gateway_ports(&mut self, service: &ServiceKey, address_budget: usize) -> (GatewayPortMap, bool) {
+        self.evicted.retain(|(service, endpoint)| self.port_allocator.has_endpoint(service, endpoint));
+        let wanted = self.sources.as_ref().and_then(|sources| sources.import(service)).map(|outbound| {
+            remote_networks::required_gateway_ports(&outbound.import, |endpoint| {
+                self.port_allocator.has_endpoint(service, endpoint)
+                    && !self.evicted.contains(&(service.clone(), endpoint.clone()))
+            })
+        });
+        let wanted = wanted.unwrap_or_default();
+        let granted = self.port_allocator.grant(service, &wanted, address_budget);
+        let missing = wanted.iter().filter(|key| !granted.contains_key(key));
+        self.evict_unready(BTreeSet::from_iter(missing.filter_map(|key| key.endpoint.as_ref())).len());
+        let lacks_ports = granted.len() < wanted.len();
+        (granted, lacks_ports)
+    }
+
+    /// Frees `missing` addresses. Those that are being released count first, and endpoints that are not ready give up the rest.
+    fn evict_unready(&mut self, mut missing: usize) {
+        let Some(sources) = self.sources.as_ref().filter(|_| missing > 0) else { return };
+        let keys = self.port_allocator.gateway_ports().keys();
+        let addressed =
+            BTreeSet::from_iter(keys.filter_map(|key| Some((key.service.clone(), key.endpoint.clone()?))));
+        let mut unready = Vec::new();
+        for entry in addressed {
+            let (service, endpoint) = &entry;
+            let instances = sources.import(service).map(|outbound| outbound.import.remote_instances());
+            match instances.as_ref().and_then(|all| all.get(endpoint)) {
+                Some(instance) if instance.ready.is_some() => {}
+                Some(_) if !self.evicted.contains(&entry) => unready.push(entry),
+                _ => missing = missing.saturating_sub(1),
+            }
+        }
+        for entry in unready.into_iter().take(missing) {
+            self.dirty.insert(entry.0.clone());
+            self.evicted.insert(entry);
+        }
+    }
+
     /// The effects for a service that can run now.
     fn ready_effects(
         &mut self,
@@ -41,6 +81,7 @@ impl SinkReconciler {
         service: &ServiceKey,
         now: Instant,
     ) -> Vec<SinkEffect> {
+        let (gateway_ports, lacks_ports) = self.grant_gateway_ports(service, setting.address_budget);
         let Some(sources) = &self.sources else { return Vec::new() };
         let observed = self.observed.service_objects(service);
         if observed.iter().any(|(_, seen)| seen.is_ahead_of(setting.federation, setting.revision)) {
@@ -52,16 +93,7 @@ impl SinkReconciler {
             self.address_denied_since.remove(service);
         }
         feedback.contested.clear();
-        let wanted = sources
-            .import(service)
-            .map(|outbound| {
-                remote_networks::required_gateway_ports(&outbound.import, |endpoint| {
-                    self.port_allocator.has_endpoint(service, endpoint)
-                })
-            })
-            .unwrap_or_default();
-        feedback.gateway_ports = self.port_allocator.grant(service, &wanted, setting.address_budget);
-        let lacks_ports = feedback.gateway_ports.len() < wanted.len();
+        feedback.gateway_ports = gateway_ports;
         let mut effects = plan(sources, setting, service, &observed, feedback);
         feedback.contested = self.write_backoffs.contested(service, &effects, now);
         if !feedback.contested.is_empty() {

@@ -308,6 +308,37 @@ fn endpoints_are_named_across_networks_where_callers_choose_among_them() {
 }
 
 #[test]
+fn a_headless_endpoint_keeps_its_route_and_ports_while_it_is_not_ready() {
+    let headless = ExportSpec { service_type: ServiceType::Headless, ..spec(vec![port("http", 80)]) };
+    let unready = Endpoint { ready: false, ..endpoint("west", 1) };
+    let mut world = world_with_export(export(headless), vec![unready], vec![gateway("west", 1, 1)]);
+    let instances = |world: &TestFederation| {
+        let import = world.import("east", "shop/cart").unwrap();
+        let all = import.remote_instances().into_iter();
+        Vec::from_iter(all.map(|(id, it)| (id.clone(), it.ready.is_some(), it.dialled_ports())))
+    };
+    let expected = [(endpoint_id(1), false, BTreeMap::from([(port_name("http"), 8080)]))];
+    assert_eq!((candidates(&world), instances(&world)), (Vec::new(), expected.to_vec()));
+    let import = world.import("east", "shop/cart").unwrap();
+    let [Candidate { draining: false, path: CandidateRoute::Gateway { endpoints, identities, .. }, .. }] =
+        Vec::from_iter(import.endpoint_routes())[..]
+    else {
+        panic!("not one gateway: {import:?}")
+    };
+    assert_eq!((&endpoints[0].0, identities), (&endpoint_id(1), &BTreeSet::from([cart_identity("west")])));
+
+    world.put("west", vec![gateways(Vec::new())]);
+    assert_eq!(instances(&world), expected, "without a gateway");
+
+    for cluster in ["east", "west"] {
+        world.put(cluster, vec![profile("flat")]);
+    }
+    let import = world.import("east", "shop/cart").unwrap();
+    assert_eq!(Vec::from_iter(import.endpoint_routes()), [&direct("west", Tier::Remote, 1)]);
+    assert_eq!((candidates(&world), instances(&world)), (Vec::new(), Vec::new()));
+}
+
+#[test]
 fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
     let mut world = TestFederation::of(&["east", "west", "edge"]);
     let serve = |cluster: &str, ports: &[(&str, u16)]| {

@@ -371,3 +371,13 @@ fn administrator_is_warned_before_context_expires() {
     bench.administrator = Some(("ada".to_owned(), NOW.plus(30 * 86_400_000)));
     assert_eq!(bench.problems(), Vec::<Problem>::new());
 }
+
+#[test]
+fn a_cluster_whose_dns_lacks_the_zone_is_named() {
+    let mut fixture = DiagnosisFixture::shop();
+    fixture.summary("east").dns_zone_error = Some("10.96.0.10 answers NXDOMAIN".to_owned());
+    let found = Vec::from_iter(fixture.problems().into_iter().map(|problem| (problem.code, problem.message)));
+    let message =
+        "the DNS server of east does not serve the zone clusterset.local: 10.96.0.10 answers NXDOMAIN";
+    assert_eq!(found, [(Code::DnsZoneMissing, message.to_owned())]);
+}

@@ -5,7 +5,7 @@ use crate::config::encoded::SplitDelta;
 use crate::config::items::local::MeshItem;
 use crate::config::items::{ConfigDelta, ConfigItem, ConfigKey};
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::{ConfigSnapshot, DialConfig};
+use crate::config::snapshot::{ConfigSnapshot, DialConfig, UpstreamRoute};
 use crate::role::tests::{TestCluster, direct, outbound};
 use prost::Message;
 use sealane_core::model::service::Tier;
@@ -22,11 +22,19 @@ fn endpoint(host: u8) -> SocketAddr {
 
 /// An import at 240.0.0.`number`, with a meshed endpoint at each of `hosts`.
 fn import(west: &TestCluster, number: u8, hosts: &[u8]) -> wire::ProxyItem {
+    to_wire(import_item(west, hosts), number)
+}
+
+fn import_item(west: &TestCluster, hosts: &[u8]) -> OutboundItem {
     let candidates = hosts.iter().map(|host| {
         let id = format!("e-{}aaaaaaaaaaaa", char::from(b'a' + host));
         direct("west", Tier::Remote, &id, endpoint(*host), Some(west.id("ns/shop/sa/cart")))
     });
-    let ConfigItem::Outbound(mut item) = outbound(candidates.collect()) else { panic!("an import") };
+    let ConfigItem::Outbound(item) = outbound(candidates.collect()) else { panic!("an import") };
+    OutboundItem::clone(&item)
+}
+
+fn to_wire(mut item: OutboundItem, number: u8) -> wire::ProxyItem {
     item.import.service = key(number);
     let (import, addresses) = (Some(item.import.to_wire()), vec![vec![240, 0, 0, number]]);
     let outbound = wire::Outbound { import, addresses, ..Default::default() };
@@ -104,6 +112,25 @@ fn endpoint_addresses_follow_changes_of_encoded_imports() {
     assert_eq!(owners(delta(false, Vec::new())), [Some(key(1)), Some(key(2))]);
     assert_eq!(owners(delta(false, vec![import(&west, 1, &[2])])), [Some(key(2)), Some(key(1))]);
     assert_eq!(owners(delta(true, vec![import(&west, 2, &[2])])), [None, Some(key(2))]);
+}
+
+#[test]
+fn an_endpoint_that_leaves_the_mesh_keeps_a_plaintext_route_until_it_ends() {
+    let (west, mut builder) = (TestCluster::new("west"), builder());
+    let first = builder.apply(change(&west, encode(true, vec![import(&west, 1, &[1])])));
+    assert!(first.resolve(&OutboundDestination::ImportEndpoint(endpoint(1))).is_some());
+    let mut former_with_unmeshed = |hosts: &[u8]| {
+        let mut item = import_item(&west, hosts);
+        for candidate in &mut item.import.candidates {
+            let CandidateRoute::Direct { inbound_port, .. } = &mut candidate.path else { panic!("a pod") };
+            *inbound_port = None;
+        }
+        let snapshot = builder.apply(change(&west, encode(false, vec![to_wire(item, 1)])));
+        Vec::from_iter(snapshot.former_endpoints.values().map(|(_, port)| port.choices[0].via.clone()))
+    };
+    assert_eq!(former_with_unmeshed(&[1, 2]), [UpstreamRoute::Plaintext(endpoint(1))]);
+    assert_eq!(former_with_unmeshed(&[1]), [UpstreamRoute::Plaintext(endpoint(1))]);
+    assert_eq!(former_with_unmeshed(&[2]), []);
 }
 
 #[test]

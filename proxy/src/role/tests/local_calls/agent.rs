@@ -38,7 +38,12 @@ impl AgentState {
             let in_cluster = self.unmeshed_pods.contains(address);
             let (kind, address) = (self.answers.get(address).cloned(), field::address_bytes(*address));
             wire::ProxyItem {
-                kind: Some(proxy_item::Kind::Local(wire::LocalDestination { address, kind, in_cluster })),
+                kind: Some(proxy_item::Kind::Local(wire::LocalDestination {
+                    address,
+                    kind,
+                    in_cluster,
+                    ..Default::default()
+                })),
             }
         };
         let key = |address| wire::ProxyItemKey { kind: Some(proxy_item_key::Kind::Local(address)) };

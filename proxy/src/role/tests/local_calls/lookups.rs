@@ -138,6 +138,24 @@ async fn local_answer_wins_over_the_endpoint_address_of_an_import() {
 }
 
 #[tokio::test]
+async fn a_headless_endpoint_in_a_flat_network_is_called_over_mtls_while_it_is_not_ready() {
+    let app = greeting_app("west").await;
+    let mut chain = ProxyChain::to(app).await;
+    let id = Some(chain.west.id(CART));
+    let mut candidate = direct("west", Tier::Remote, ENDPOINT, chain.server.sidecar().await, id);
+    let CandidateRoute::Direct { ports, .. } = &mut candidate.path else { unreachable!() };
+    ports.insert(port_name(), app.port());
+    let ConfigItem::Outbound(mut import) = outbound(Vec::new()) else { unreachable!() };
+    import.import.ports[0].app_protocol = Some("tcp".into());
+    let headless = sealane_core::view::HeadlessEndpoints { remote: Vec::new(), unready: vec![candidate] };
+    import.import.headless = Some(headless.into());
+    chain.client.apply(vec![ConfigItem::Outbound(import)]);
+    chain.client.set_mesh(Some(MeshItem { addresses: vec![CALLER], ..MeshItem::default() }));
+    assert_eq!(call(&chain.client.context, app).await.as_deref(), Ok("west"));
+    assert_eq!(chain.server.context.connections.dump().len(), 1);
+}
+
+#[tokio::test]
 async fn a_saved_service_is_merged_with_its_saved_import() {
     let (cluster, directory) = (TestCluster::new("east"), tempfile::tempdir().unwrap());
     let agent = MockAgent::start(&cluster).await;

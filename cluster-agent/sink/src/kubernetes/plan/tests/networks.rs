@@ -2,6 +2,7 @@
 
 use super::refused::{begin, rounds_in};
 use super::*;
+use crate::kubernetes::objects::instances::MAX_REMOTE_INSTANCES;
 use crate::kubernetes::objects::remote_networks::{self, ENDPOINT_ANNOTATION, GATEWAY_PORTS_ANNOTATION};
 use crate::kubernetes::reconciler::SinkReconciler;
 use sealane_agent_model::gateway_ports::{
@@ -10,6 +11,7 @@ use sealane_agent_model::gateway_ports::{
 use sealane_agent_model::proxy_config::testing::gateway_candidate;
 use sealane_core::model::service::Protocol;
 use sealane_core::name::EndpointId;
+use sealane_core::view::{HeadlessEndpoints, RemoteEndpoint, UnreachableReason};
 use tokio::time::Instant;
 
 /// The agent's state for gateway ports: the allocations and the listening gateways.
@@ -37,9 +39,8 @@ impl GatewayPortFixture {
             self.port_allocator.record(&service, &api.observed().gateway_ports(&service));
             let wanted = sources.import(&service);
             let wanted = wanted.map(|o| {
-                remote_networks::required_gateway_ports(&o.import, |id| {
-                    self.port_allocator.has_endpoint(&service, id)
-                })
+                let has_address = |id: &_| self.port_allocator.has_endpoint(&service, id);
+                remote_networks::required_gateway_ports(&o.import, has_address)
             });
             self.feedback.gateway_ports =
                 self.port_allocator.grant(&service, &wanted.unwrap_or_default(), self.setting.address_budget);
@@ -218,7 +219,7 @@ fn adding_a_port_does_not_disturb_the_served_one() {
 }
 
 #[test]
-fn a_local_endpoint_comes_first_and_the_slices_of_gateways_lose_the_label() {
+fn a_local_endpoint_comes_first_and_the_slices_of_gateways_leave_the_derived_service() {
     let (mut api, mut agent) = (InMemoryApiServer::default(), GatewayPortFixture::new());
     let both = |ready: bool| {
         here_too(ready, |web| {
@@ -326,7 +327,7 @@ fn endpoints_of_a_headless_import_get_addresses_of_this_cluster() {
     let slices = slices_of(&api);
     let named: Vec<&Value> = slices.iter().filter(has("multicluster.kubernetes.io/service-name")).collect();
     let [named] = named[..] else { panic!("one slice is found by DNS: {named:?}") };
-    assert_eq!(named["metadata"]["labels"][KUBE_PROXY_SERVICE_LABEL], Value::Null);
+    assert_eq!(named["metadata"]["labels"][KUBE_PROXY_SERVICE_LABEL], "west.web");
     assert_eq!(named["ports"], json!([{ "name": "http", "port": 80, "protocol": "TCP" }]));
     let mut endpoints = named["endpoints"].as_array().unwrap().clone();
     endpoints.sort_by_key(|endpoint| endpoint["hostname"].is_null());
@@ -367,18 +368,137 @@ fn endpoints_of_a_headless_import_get_addresses_of_this_cluster() {
 #[test]
 fn endpoints_beyond_address_budget_are_reported() {
     let (mut api, mut agent) = (InMemoryApiServer::default(), GatewayPortFixture::new());
-    let ids: Vec<String> = (0..remote_networks::MAX_REMOTE_INSTANCES + 2).map(|n| n.to_string()).collect();
+    let ids: Vec<String> = (0..MAX_REMOTE_INSTANCES + 2).map(|n| n.to_string()).collect();
     let many: Vec<(&str, Option<&str>)> = ids.iter().map(|id| (id.as_str(), None)).collect();
     agent.settle(&mut api, &headless(&many));
     agent.set_listening(&[("10.1.0.8", &[80])]);
     agent.settle(&mut api, &headless(&many));
-    assert_eq!(
-        api.objects.keys().filter(|key| key.kind == SinkKind::Service).count(),
-        remote_networks::MAX_REMOTE_INSTANCES
-    );
+    assert_eq!(api.objects.keys().filter(|key| key.kind == SinkKind::Service).count(), MAX_REMOTE_INSTANCES);
     let expected = "Failed: 2 of 66 endpoints in other networks have no address here: ";
     assert!(ready(&api).starts_with(expected), "{}", ready(&api));
     let gateway_ports: GatewayPortMap = GatewayPortMap::clone(agent.port_allocator.gateway_ports());
     let of = |id: &EndpointId| gateway_ports.keys().any(|key| key.endpoint.as_ref() == Some(id));
-    assert_eq!(ids.iter().filter(|id| of(&endpoint_id(id))).count(), remote_networks::MAX_REMOTE_INSTANCES);
+    assert_eq!(ids.iter().filter(|id| of(&endpoint_id(id))).count(), MAX_REMOTE_INSTANCES);
+}
+
+/// A headless import with these ports, each with a name, a number and a target. Its endpoints in west are ready or not.
+fn stateful(ports: &[(&str, u16, u16)], endpoints: &[(&str, bool)]) -> DesiredInputs {
+    remote_sources(|web| {
+        web.service_type = ServiceType::Headless;
+        web.ports =
+            ports.iter().map(|(it, number, _)| Port { name: name(it), port: *number, ..port() }).collect();
+        web.candidates.remove(0);
+        let CandidateRoute::Gateway { endpoints: ready, weights, .. } = &mut web.candidates[0].path else {
+            unreachable!()
+        };
+        *weights = ports.iter().map(|(it, ..)| (name(it), 1)).collect();
+        ready.extend(
+            endpoints.iter().filter(|(_, is_ready)| *is_ready).map(|(id, _)| (endpoint_id(id), None)),
+        );
+        let remote = endpoints.iter().map(|(id, _)| RemoteEndpoint {
+            cluster: name("west"),
+            id: endpoint_id(id),
+            ports: ports.iter().map(|(it, _, target)| (name(it), *target)).collect(),
+        });
+        web.headless = Some(Arc::new(HeadlessEndpoints { remote: remote.collect(), unready: Vec::new() }));
+    })
+}
+
+/// Applies the import, with a gateway that listens on all gateway ports.
+fn settle_with_gateway(agent: &mut GatewayPortFixture, api: &mut InMemoryApiServer, sources: &DesiredInputs) {
+    agent.settle(api, sources);
+    agent.set_listening(&[("10.1.0.8", &[80, 7001, 7002])]);
+    agent.settle(api, sources);
+}
+
+fn service_of_endpoint(api: &InMemoryApiServer, id: &str) -> Option<Value> {
+    let service = derived::name_of_endpoint(&name("shop/web"), &endpoint_id(id));
+    api.objects.get(&key(SinkKind::Service, &service)).cloned()
+}
+
+/// The slice from which CoreDNS answers for the import.
+fn slice_for_dns(api: &InMemoryApiServer) -> Option<Value> {
+    slices_of(api)
+        .into_iter()
+        .find(|slice| slice["metadata"]["labels"][KUBE_PROXY_SERVICE_LABEL] == "west.web")
+}
+
+#[test]
+fn an_endpoint_that_is_not_ready_keeps_its_address_and_leaves_only_dns() {
+    let (mut api, mut agent) = (InMemoryApiServer::default(), GatewayPortFixture::new());
+    let ports = &[("http", 80, 80)];
+    settle_with_gateway(&mut agent, &mut api, &stateful(ports, &[("a", true), ("new", false)]));
+    let (before, gateway_port) = (service_of_endpoint(&api, "a").unwrap(), agent.gateway_port(80));
+    assert_eq!((service_of_endpoint(&api, "new"), slice_for_dns(&api).is_some()), (None, true));
+
+    agent.settle(&mut api, &stateful(ports, &[("a", false)]));
+    assert_eq!((service_of_endpoint(&api, "a"), slice_for_dns(&api)), (Some(before), None));
+    assert_eq!(served(&api), [format!("west 10.1.0.8 http={gateway_port} chosen")]);
+
+    agent.settle(&mut api, &stateful(ports, &[]));
+    assert_eq!(service_of_endpoint(&api, "a"), None);
+}
+
+#[test]
+fn a_ready_endpoint_takes_an_address_from_one_that_is_not_only_if_no_other_is_left() {
+    let (mut api, now, mut setting) = (InMemoryApiServer::default(), Instant::now(), setting());
+    setting.address_budget = 2;
+    let ports = &[("http", 80, 80)];
+    let mut reconciler = begin(&api, stateful(ports, &[("a", true)]), now);
+    let mut addressed_after = |endpoints: &[(&'static str, bool)]| {
+        reconciler.update_sources(stateful(ports, endpoints));
+        reconciler.requeue_all();
+        rounds_in(&setting, &mut reconciler, &mut api, "", now);
+        let granted = reconciler.gateway_ports().unwrap();
+        let has_address = |id: &&str| granted.keys().any(|key| key.endpoint == Some(endpoint_id(id)));
+        Vec::from_iter(endpoints.iter().map(|(id, _)| *id).filter(has_address))
+    };
+    assert_eq!(addressed_after(&[("a", true), ("b", true)]), ["a", "b"]);
+    assert_eq!(addressed_after(&[("a", false), ("c", true)]), ["a", "c"]);
+    let kept = addressed_after(&[("a", false), ("c", false), ("d", true)]);
+    assert!(kept == ["a", "d"] || kept == ["c", "d"], "{kept:?}");
+}
+
+#[test]
+fn clients_dial_the_target_port_unless_a_port_of_the_service_has_its_number() {
+    let numbers = |ports: &Value| {
+        let port = |port: &Value| format!("{}={}", port["name"].as_str().unwrap_or_default(), port["port"]);
+        Vec::from_iter(ports.as_array().unwrap().iter().map(port)).join(" ")
+    };
+    let collision =
+        "; port 7002 of the pods in west is reached here at 7001, because 7002 leads to their port 7003";
+    for (ports, of_service, in_dns, note) in [
+        (&[("a", 7001, 7002)][..], "a=7001 sealane-7002=7002", "a=7002", ""),
+        (&[("", 7001, 7002)], "sealane-7001=7001 sealane-7002=7002", "=7002", ""),
+        (&[("a", 7001, 7002), ("b", 7002, 7002)], "a=7001 b=7002", "a=7002 b=7002", ""),
+        (
+            &[("a", 7001, 7002), ("b", 7002, 7003)],
+            "a=7001 b=7002 sealane-7003=7003",
+            "a=7001 b=7003",
+            collision,
+        ),
+    ] {
+        let (mut api, mut agent) = (InMemoryApiServer::default(), GatewayPortFixture::new());
+        settle_with_gateway(&mut agent, &mut api, &stateful(ports, &[("a", true)]));
+        assert_eq!(numbers(&service_of_endpoint(&api, "a").unwrap()["spec"]["ports"]), of_service);
+        assert_eq!(numbers(&slice_for_dns(&api).unwrap()["ports"]), in_dns);
+        let message = ready(&api);
+        assert!(message.starts_with(&format!("Ready: exported by edge, west{note}")), "{message}");
+        assert_eq!(message.contains("reached here"), !note.is_empty(), "{message}");
+    }
+}
+
+#[test]
+fn a_headless_import_blames_no_gateway_while_one_runs() {
+    let (mut api, mut agent) = (InMemoryApiServer::default(), GatewayPortFixture::new());
+    agent.set_listening(&[("10.1.0.8", &[])]);
+    let steps = agent.settle(&mut api, &headless(&[("a", None)]));
+    assert!(ready(&api).starts_with("Pending: waiting for the gateways of this cluster"), "{steps:?}");
+
+    let without_ports = remote_sources(|web| {
+        (web.service_type, web.ports, web.candidates) = (ServiceType::Headless, Vec::new(), Vec::new());
+        web.unreached.insert(name("west"), UnreachableReason::NotTcp);
+    });
+    agent.settle(&mut api, &without_ports);
+    assert!(ready(&api).ends_with("declare each port that clients use in the Service"), "{}", ready(&api));
 }
