@@ -50,12 +50,12 @@ pub struct Kubernetes {
 #[derive(Debug, thiserror::Error)]
 pub enum KubeClientError {
     /// The kubeconfig cannot be used.
-    #[error("{files}: {}", error_text::describe_kubeconfig_error(.source))]
+    #[error("{files}: {}", error_text::describe_kubeconfig_error(.cause))]
     Kubeconfig {
         /// The kubeconfig's files.
         files: KubeconfigFiles,
         /// Why the kubeconfig cannot be used.
-        source: KubeconfigError,
+        cause: KubeconfigError,
     },
     /// The kubeconfig's proxy cannot be used.
     #[error("{files}: {source}")]
@@ -104,7 +104,7 @@ pub fn in_cluster_client() -> Result<Client, KubeClientError> {
 /// # Errors
 /// Fails if the kubeconfig cannot be used.
 pub async fn client_from(files: &KubeconfigFiles, context: Option<&str>) -> Result<Client, KubeClientError> {
-    let merged = files.read().map_err(|(files, source)| KubeClientError::Kubeconfig { files, source })?;
+    let merged = files.read().map_err(|(files, cause)| KubeClientError::Kubeconfig { files, cause })?;
     let egress = match proxy_of(&merged, context) {
         Some(address) => Egress::always("proxy-url", address)
             .map_err(|source| KubeClientError::Proxy { files: files.clone(), source })?,
@@ -113,7 +113,7 @@ pub async fn client_from(files: &KubeconfigFiles, context: Option<&str>) -> Resu
     let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
     let config = Config::from_custom_kubeconfig(merged, &options).await;
     configured_client(
-        config.map_err(|source| KubeClientError::Kubeconfig { files: files.clone(), source })?,
+        config.map_err(|cause| KubeClientError::Kubeconfig { files: files.clone(), cause })?,
         egress,
     )
 }

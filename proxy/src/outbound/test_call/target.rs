@@ -32,14 +32,14 @@ pub(crate) struct TestCallRequest {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TestTargetError<'a> {
     #[error(
-        "{0} has no port at this gateway, so pods without a proxy cannot call it: `sealane explain` shows why"
+        "{0} has no port at this gateway: `sealane explain` shows why, and whether pods without a proxy need one"
     )]
     NoGatewayPort(&'a ServiceKey),
     #[error("the cluster does not import {0}: `sealane explain` shows why")]
     NotImported(&'a ServiceKey),
-    #[error("{service} has no port {port}; its ports are {}", join_ports(.ports))]
+    #[error("{service} has no port {port}; its ports are {}. Call one of them, or declare the port in the Service", join_ports(.ports))]
     UnknownPort { service: &'a ServiceKey, port: u16, ports: Vec<u16> },
-    #[error("{0} has no TCP port")]
+    #[error("{0} has no TCP port: declare each port that clients use in the Service")]
     NoTcpPort(&'a ServiceKey),
     #[error("{service} has the ports {}: specify which one to call", join_ports(.ports))]
     AmbiguousPort { service: &'a ServiceKey, ports: Vec<u16> },
@@ -75,8 +75,8 @@ impl<'a> TestTarget<'a> {
         })?;
         let ports: Vec<u16> = outbound.ports.keys().copied().collect();
         let port = match (port, &ports[..]) {
+            (_, []) => return Err(TestTargetError::NoTcpPort(service)),
             (Some(port), _) | (None, [port]) => *port,
-            (None, []) => return Err(TestTargetError::NoTcpPort(service)),
             (None, _) => return Err(TestTargetError::AmbiguousPort { service, ports }),
         };
         let import_port =

@@ -24,7 +24,7 @@ struct InstanceRoute<'a> {
     instance: RemoteInstance<'a>,
     /// The instance's gateway ports, by the import's port names.
     gateway_ports: BTreeMap<PortName, u16>,
-    /// The gateways that listen on all of the endpoint's gateway ports.
+    /// The gateways that forward to the endpoint.
     gateways: BTreeSet<IpAddr>,
     /// The IP family of the endpoint's local address and of its gateways.
     family: IpFamily,
@@ -80,10 +80,7 @@ impl ServicePlanner<'_> {
             let family = address.map_or(first, |address| family_of(*address));
             let gateway_ports =
                 instances::gateway_ports(import, (id, &instance), &self.feedback.gateway_ports);
-            let all =
-                |open: &BTreeSet<u16>| gateway_ports.values().all(|gateway_port| open.contains(gateway_port));
-            let gateways = self.listening.iter().filter(|(at, open)| family_of(**at) == family && all(open));
-            let gateways = gateways.map(|(gateway, _)| *gateway).collect();
+            let gateways = self.gateways_with_most_of(&gateway_ports, family);
             InstanceRoute { id, instance, gateway_ports, gateways, family, service }
         };
         let routes = import.remote_instances().into_iter().map(route);
@@ -132,6 +129,14 @@ impl ServicePlanner<'_> {
             self.plan_apply(&route.service, service, body);
         }
         backends
+    }
+
+    /// The gateways on which most of an endpoint's ports are open. So the other ports keep working while a new one opens.
+    fn gateways_with_most_of(&self, ports: &BTreeMap<PortName, u16>, family: IpFamily) -> BTreeSet<IpAddr> {
+        let count = |open: &BTreeSet<u16>| ports.values().filter(|port| open.contains(port)).count();
+        let gateways = self.listening.iter().filter(|(gateway, _)| family_of(**gateway) == family);
+        let most = gateways.clone().map(|(_, open)| count(open)).max().filter(|most| *most > 0);
+        gateways.filter(|(_, open)| Some(count(open)) == most).map(|(gateway, _)| *gateway).collect()
     }
 
     /// The EndpointSlice that lists the local gateways which forward to one remote endpoint. It also records the gateway

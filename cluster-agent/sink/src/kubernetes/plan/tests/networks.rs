@@ -440,6 +440,15 @@ fn an_endpoint_that_is_not_ready_keeps_its_address_and_leaves_only_dns() {
 }
 
 #[test]
+fn an_endpoint_stays_reachable_while_the_gateways_open_an_added_port() {
+    let (mut api, mut agent) = (InMemoryApiServer::default(), GatewayPortFixture::new());
+    settle_with_gateway(&mut agent, &mut api, &stateful(&[("http", 80, 80)], &[("a", true)]));
+    agent.settle(&mut api, &stateful(&[("http", 80, 80), ("admin", 7003, 7003)], &[("a", true)]));
+    assert!(slice_for_dns(&api).is_some());
+    assert!(served(&api).iter().any(|slice| slice.starts_with("west 10.1.0.8 ")), "{:?}", served(&api));
+}
+
+#[test]
 fn a_ready_endpoint_takes_an_address_from_one_that_is_not_only_if_no_other_is_left() {
     let (mut api, now, mut setting) = (InMemoryApiServer::default(), Instant::now(), setting());
     setting.address_budget = 2;
