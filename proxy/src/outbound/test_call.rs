@@ -224,8 +224,9 @@ mod tests {
         let elsewhere = TestCallRequest { cluster: Some("north".parse().unwrap()), ..test_request(None) };
         assert!(steps(&chain.client, &elsewhere).await.1.contains("no way to shop/cart in north"));
         let port = TestCallRequest { port: Some(81), ..test_request(None) };
-        assert!(
-            steps(&chain.client, &port).await.1.starts_with("shop/cart has no port 81; its ports are 80.")
+        assert_eq!(
+            steps(&chain.client, &port).await.1,
+            "shop/cart has no port 81; its ports are 80. Call one of them, or declare the port in the Service"
         );
     }
 }
