@@ -2,6 +2,9 @@
 
 use std::ops::RangeInclusive;
 
+/// Kubernetes' limit on the value of a label.
+pub const MAX_LABEL_VALUE_BYTES: usize = 63;
+
 /// The agent's name in `managed-by` labels.
 pub const MANAGER_NAME: &str = "sealane-agent";
 /// The label that names the manager of a ServiceImport.

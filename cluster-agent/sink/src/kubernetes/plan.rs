@@ -27,7 +27,7 @@ use super::objects::remote_networks;
 use super::objects::slices::{DesiredSlice, slices};
 use super::schema::UnsupportedFields;
 use super::status_owner::StatusOwner;
-use readiness::ImportReadiness;
+use readiness::{ImportReadiness, ReadyState};
 use sealane_agent_model::desired::{
     Condition, ConditionDraft, DesiredInputs, ImportSpec, ImportStatus, conditions, family_of,
     importable_metadata, shorten, validities,
@@ -43,13 +43,6 @@ use sealane_core::view::Import;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-
-/// The status message of a new import until the API server assigns an address.
-const WAITING_FOR_ADDRESS_MESSAGE: &str = "waiting for an address of this cluster";
-const WAITING_FOR_GATEWAYS_MESSAGE: &str = "waiting for the gateways of this cluster to accept calls for the endpoints; if this lasts, \
-    check that no NetworkPolicy keeps the agents from the gateways' ports 20000 to 32767";
-/// The messages of an import that is starting, which are no errors.
-const WAITING_MESSAGES: [&str; 2] = [WAITING_FOR_ADDRESS_MESSAGE, WAITING_FOR_GATEWAYS_MESSAGE];
 
 /// The planning inputs common to all services.
 #[derive(Debug, Clone, PartialEq)]
@@ -190,10 +183,12 @@ impl ServicePlanner<'_> {
         self.slices(outbound, current, service, &readiness);
         self.effects.extend(renamed);
         let ready = match self.conflict.take() {
-            Some(message) => ConditionDraft::new("Ready", "False", "Pending", message),
-            None => self.apply_write_errors(readiness.draft),
+            Some(message) => ReadyState::not_ready("Pending", message),
+            None => self.apply_write_errors(readiness.state),
         };
-        self.warn_of_port_collisions(&outbound.import, &key, current, &ready);
+        if let ReadyState::Ready(message) = &ready {
+            self.warn_of_port_collisions(&outbound.import, &key, current, message);
+        }
         self.import_status(outbound, &key, current, ready);
         None
     }
@@ -218,16 +213,14 @@ impl ServicePlanner<'_> {
 
     /// Sets the `Ready` condition of an otherwise ready import to false if its writes are rejected, mutated by admission, or
     /// repeatedly overwritten by another writer.
-    fn apply_write_errors(&self, ready: ConditionDraft) -> ConditionDraft {
-        if ready.status != "True" && !WAITING_MESSAGES.contains(&ready.message.as_str()) {
-            return ready;
-        }
-        match (self.feedback.blocking_error(), self.feedback.minor_drift()) {
-            (Some(why), _) => ConditionDraft::new("Ready", "False", "Failed", shorten(why)),
-            (None, Some(what)) if ready.status == "True" => {
-                ConditionDraft { message: shorten(format!("{}; {what}", ready.message)), ..ready }
+    fn apply_write_errors(&self, state: ReadyState) -> ReadyState {
+        match (state, self.feedback.blocking_error(), self.feedback.minor_drift()) {
+            (state @ ReadyState::NotReady { .. }, ..) => state,
+            (_, Some(why), _) => ReadyState::not_ready("Failed", shorten(why)),
+            (ReadyState::Ready(message), None, Some(what)) => {
+                ReadyState::Ready(shorten(format!("{message}; {what}")))
             }
-            (None, _) => ready,
+            (state, None, _) => state,
         }
     }
 
@@ -378,10 +371,10 @@ impl ServicePlanner<'_> {
         outbound: &OutboundService,
         key: &ObjectKey,
         current: &ObservedObject,
-        ready: ConditionDraft,
+        ready: ReadyState,
     ) {
-        let condition = ready.stamp(&current.conditions, current.generation, self.context.now);
-        let bad = condition.status != "True" && !WAITING_MESSAGES.contains(&condition.message.as_str());
+        let bad = matches!(ready, ReadyState::NotReady { .. });
+        let condition = ready.into_draft().stamp(&current.conditions, current.generation, self.context.now);
         let same = |c: &Condition| (&c.status, &c.message) == (&condition.status, &condition.message);
         let changed = bad && !current.conditions.iter().any(same);
         let (reason, message) = (condition.reason.clone(), condition.message.clone());

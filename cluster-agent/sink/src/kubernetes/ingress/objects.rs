@@ -12,7 +12,7 @@ use sealane_agent_ingress::output::Infrastructure;
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_k8s::ownership::is_applied_by_agent;
 use sealane_agent_model::ingress::IngressState;
-use sealane_core::labels::{INGRESS_LABEL, MANAGED_BY, MANAGER_NAME, MESH_LABEL};
+use sealane_core::labels::{INGRESS_LABEL, MANAGED_BY, MANAGER_NAME, MAX_LABEL_VALUE_BYTES, MESH_LABEL};
 use sealane_ingress::config::HEALTH_PORT;
 use sealane_route::object::GATEWAY_GROUP;
 use serde_json::{Value, json};
@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Labels and annotations with these prefixes control Sealane itself, so a Gateway cannot pass them on.
 const RESERVED_PREFIXES: [&str; 2] = ["sealane.dev/", "multicluster.kubernetes.io/"];
-const MAX_LABEL_VALUE_BYTES: usize = 63;
 /// The most that the proxy's `--workers` accepts.
 const MAX_WORKERS: f64 = 256.0;
 const DEFAULT_REPLICAS: i64 = 2;

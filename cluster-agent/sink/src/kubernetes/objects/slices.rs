@@ -10,7 +10,7 @@ use crate::kubernetes::schema::UnsupportedFields;
 use pack::{MAX_ENDPOINTS_PER_SLICE, SliceAssignments, pack};
 use sealane_agent_model::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
 use sealane_agent_model::proxy_config::OutboundService;
-use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
+use sealane_core::labels::{MANAGER_NAME, MAX_LABEL_VALUE_BYTES, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::name::{ClusterName, PortName, ServiceKey, TopologyName};
 use sealane_core::net::sni::CLUSTERSET_ZONE;
@@ -20,7 +20,6 @@ use std::net::IpAddr;
 
 /// The label by which kube-proxy finds the slices of a Service.
 pub const KUBE_PROXY_SERVICE_LABEL: &str = "kubernetes.io/service-name";
-const MAX_LABEL_VALUE_BYTES: usize = 63;
 
 /// The zone hint of an endpoint that has no zone, or one without local nodes. kube-proxy honors hints only if every endpoint
 /// has one. Its real zone name is unsafe, because a local zone in another region may have the same name.

@@ -8,7 +8,7 @@ use crate::kubernetes::objects::backends::SliceBackend;
 use crate::kubernetes::objects::derived;
 use crate::kubernetes::objects::slices::{DesiredSlice, KUBE_PROXY_SERVICE_LABEL};
 use crate::kubernetes::objects::{instances, remote_networks};
-use sealane_agent_model::desired::{ConditionDraft, endpoint_conditions, family_of, slice_name, slice_ports};
+use sealane_agent_model::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
 use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::labels::{MANAGER_NAME, SLICE_MANAGER, SLICE_SOURCE};
 use sealane_core::model::service::{IpFamily, Port, ServiceType};
@@ -60,11 +60,11 @@ impl ServicePlanner<'_> {
         import: &Import,
         key: &ObjectKey,
         current: &ObservedObject,
-        ready: &ConditionDraft,
+        ready_message: &str,
     ) {
         for sentence in instances::port_collisions(import) {
             let is_known = current.conditions.iter().any(|condition| condition.message.contains(&sentence));
-            if ready.message.contains(&sentence) && !is_known {
+            if ready_message.contains(&sentence) && !is_known {
                 self.record_event(key, current, true, "PortCollision", sentence);
             }
         }

@@ -1,10 +1,11 @@
 //! Computes an import's addresses and its `Ready` condition.
 
-use super::{ServicePlanner, WAITING_FOR_ADDRESS_MESSAGE, WAITING_FOR_GATEWAYS_MESSAGE, taken_message};
+use super::{ServicePlanner, taken_message};
 use crate::kubernetes::cache::object::ObjectKey;
 use crate::kubernetes::objects::{derived, instances, remote_networks};
 use sealane_agent_model::catalog::EXIT_ADDRESS;
 use sealane_agent_model::desired::{ConditionDraft, family_of, shorten, with_notes};
+use sealane_agent_model::gateway_ports::GATEWAY_PORT_RANGE;
 use sealane_agent_model::proxy_config::OutboundService;
 use sealane_core::compute::reachability::{
     ImportDataplane, ReachContext, ReachabilityGaps, UnreachableImport, reach,
@@ -18,9 +19,40 @@ use std::net::IpAddr;
 /// The condition reason for an import whose IP families, or its endpoints', are not this cluster's.
 pub const IP_FAMILY_NOT_SUPPORTED: &str = "IPFamilyNotSupported";
 
+/// What an import's `Ready` condition says. An import that waits is starting, which is no error.
+pub(super) enum ReadyState {
+    Ready(String),
+    WaitingForAddress,
+    WaitingForGateways,
+    NotReady { reason: String, message: String },
+}
+
+impl ReadyState {
+    pub(super) fn not_ready(reason: &str, message: String) -> Self {
+        ReadyState::NotReady { reason: reason.to_owned(), message }
+    }
+
+    pub(super) fn into_draft(self) -> ConditionDraft {
+        let pending = |message| ConditionDraft::new("Ready", "False", "Pending", message);
+        match self {
+            ReadyState::Ready(message) => ConditionDraft::new("Ready", "True", "Ready", message),
+            ReadyState::WaitingForAddress => pending("waiting for an address of this cluster".to_owned()),
+            ReadyState::WaitingForGateways => pending(format!(
+                "waiting for the gateways of this cluster to accept calls for the endpoints; if this lasts, check that no \
+                 NetworkPolicy keeps the agents from the gateways' ports {} to {}",
+                GATEWAY_PORT_RANGE.start(),
+                GATEWAY_PORT_RANGE.end()
+            )),
+            ReadyState::NotReady { reason, message } => {
+                ConditionDraft::new("Ready", "False", &reason, message)
+            }
+        }
+    }
+}
+
 /// An import's `Ready` condition, addresses and IP families.
 pub(super) struct ImportReadiness {
-    pub(super) draft: ConditionDraft,
+    pub(super) state: ReadyState,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) families: Vec<IpFamily>,
 }
@@ -32,32 +64,31 @@ impl ServicePlanner<'_> {
         if import.service_type == ServiceType::Headless {
             let families = import.ip_families.clone();
             // Clients of a headless import connect from this cluster's IP families directly to the endpoints.
-            let draft = self.ready(outbound, "this cluster", &self.context.families);
-            return ImportReadiness { draft, addresses: Vec::new(), families };
+            let state = self.ready(outbound, "this cluster", &self.context.families);
+            return ImportReadiness { state, addresses: Vec::new(), families };
         }
         let families = self.families(&import.ip_families, derived);
         let unsupported = self.unsupported(&import.ip_families);
         if families.is_empty() {
-            let draft = unsupported.unwrap_or_else(|| {
-                ConditionDraft::new("Ready", "False", "Pending", WAITING_FOR_ADDRESS_MESSAGE.to_owned())
-            });
-            return ImportReadiness { draft, addresses: Vec::new(), families };
+            let state = unsupported.unwrap_or(ReadyState::WaitingForAddress);
+            return ImportReadiness { state, addresses: Vec::new(), families };
         }
-        let pending = |message: String| ConditionDraft::new("Ready", "False", "Pending", message);
         let seen = self.derived(derived);
         let addresses = derived::matching_addresses(&self.existing_addresses(derived), &families);
-        let draft = match (seen, &self.feedback.taken_addresses) {
+        let state = match (seen, &self.feedback.taken_addresses) {
             (Some(_), _) if addresses.len() == families.len() => {
                 unsupported.unwrap_or_else(|| self.ready(outbound, "the import", &families))
             }
-            (None, Some(in_use)) if *in_use == addresses => pending(taken_message(in_use)),
-            _ => pending(WAITING_FOR_ADDRESS_MESSAGE.to_owned()),
+            (None, Some(in_use)) if *in_use == addresses => {
+                ReadyState::not_ready("Pending", taken_message(in_use))
+            }
+            _ => ReadyState::WaitingForAddress,
         };
-        ImportReadiness { draft, addresses, families }
+        ImportReadiness { state, addresses, families }
     }
 
     /// The condition for a service whose IP families this cluster does not support; `None` if it supports one.
-    fn unsupported(&self, of_import: &[IpFamily]) -> Option<ConditionDraft> {
+    fn unsupported(&self, of_import: &[IpFamily]) -> Option<ReadyState> {
         let own = &self.context.families;
         if of_import.is_empty() || of_import.iter().any(|family| own.contains(family)) {
             return None;
@@ -65,12 +96,12 @@ impl ServicePlanner<'_> {
         let (theirs, ours) = (show(of_import), show(own));
         let message =
             format!("the service has {theirs} addresses, but Services of this cluster can only have {ours}");
-        Some(ConditionDraft::new("Ready", "False", IP_FAMILY_NOT_SUPPORTED, message))
+        Some(ReadyState::not_ready(IP_FAMILY_NOT_SUPPORTED, message))
     }
 
     /// The `Ready` condition of an import that has its addresses: true if some client can connect over `families`. `subject`
     /// is what messages call the owner of those families: "the import" or "this cluster".
-    fn ready(&self, outbound: &OutboundService, subject: &str, families: &[IpFamily]) -> ConditionDraft {
+    fn ready(&self, outbound: &OutboundService, subject: &str, families: &[IpFamily]) -> ReadyState {
         let import = &outbound.import;
         let context = ReachContext::of(import, ImportDataplane::KubeProxy, |cluster| {
             self.sources.common.has_gateways(cluster)
@@ -78,7 +109,7 @@ impl ServicePlanner<'_> {
         let gaps = match reach(import, &context.with_gateway_ports(self.has_gateways_for(import, families))) {
             Ok(gaps) => gaps,
             Err(UnreachableImport { reason, message }) => {
-                return ConditionDraft::new("Ready", "False", &reason, shorten(message));
+                return ReadyState::not_ready(&reason, shorten(message));
             }
         };
         if let Some((clusters, theirs)) = of_other_families(&outbound.import, families) {
@@ -88,18 +119,18 @@ impl ServicePlanner<'_> {
                 "no ready endpoint is reached from this cluster: those of {clusters} have {theirs} addresses, but {subject} has \
                  {ours}; give the Service there {ours} as well"
             );
-            return ConditionDraft::new("Ready", "False", IP_FAMILY_NOT_SUPPORTED, shorten(message));
+            return ReadyState::not_ready(IP_FAMILY_NOT_SUPPORTED, shorten(message));
         }
         // Report a shortage of gateway ports as a failure only if this cluster has gateways.
         let short =
             remote_networks::shortage(import, &self.feedback.gateway_ports, self.context.address_budget);
         if let Some(message) = short.filter(|_| !self.context.gateways.listening.is_empty()) {
-            return ConditionDraft::new("Ready", "False", "Failed", message);
+            return ReadyState::not_ready("Failed", message);
         }
         if self.awaits_first_address(import) {
-            return ConditionDraft::new("Ready", "False", "Pending", WAITING_FOR_GATEWAYS_MESSAGE.to_owned());
+            return ReadyState::WaitingForGateways;
         }
-        ConditionDraft::new("Ready", "True", "Ready", ready_message(&outbound.import, &gaps))
+        ReadyState::Ready(ready_message(&outbound.import, &gaps))
     }
 
     /// The derived Service's IP families: its existing ones, then the import's, as far as this cluster supports them. A

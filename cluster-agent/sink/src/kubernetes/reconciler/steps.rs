@@ -59,13 +59,14 @@ impl SinkReconciler {
         let addressed =
             BTreeSet::from_iter(keys.filter_map(|key| Some((key.service.clone(), key.endpoint.clone()?))));
         let mut unready = Vec::new();
-        for entry in addressed {
-            let (service, endpoint) = &entry;
-            let instances = sources.import(service).map(|outbound| outbound.import.remote_instances());
-            match instances.as_ref().and_then(|all| all.get(endpoint)) {
-                Some(instance) if instance.ready.is_some() => {}
-                Some(_) if !self.evicted.contains(&entry) => unready.push(entry),
-                _ => missing = missing.saturating_sub(1),
+        for entries in Vec::from_iter(addressed).chunk_by(|a, b| a.0 == b.0) {
+            let instances = sources.import(&entries[0].0).map(|outbound| outbound.import.remote_instances());
+            for entry in entries {
+                match instances.as_ref().and_then(|all| all.get(&entry.1)) {
+                    Some(instance) if instance.ready.is_some() => {}
+                    Some(_) if !self.evicted.contains(entry) => unready.push(entry.clone()),
+                    _ => missing = missing.saturating_sub(1),
+                }
             }
         }
         for entry in unready.into_iter().take(missing) {
