@@ -4,11 +4,10 @@
 //! that another writer changed is no longer managed.
 
 use super::corefile::{Corefile, CorefileError, ServerBlock};
+pub(super) use sealane_core::net::sni::CLUSTERSET_ZONE as ZONE;
 use std::net::IpAddr;
 use std::ops::Range;
 
-/// The DNS zone of imported services.
-pub(super) const ZONE: &str = "clusterset.local";
 /// The prefix of the comment that marks Sealane's server block in a Corefile.
 const MARKER_PREFIX: &str = "# sealane-dns:";
 const MARKER_TEXT: &str = "`sealane dns apply` added this block, and `sealane dns undo` removes it";

@@ -391,6 +391,15 @@ mod tests {
     }
 
     #[test]
+    fn output_ends_with_the_dns_step() {
+        let [cluster, federation, trust_domain] = ["west", "07", "west.fed"].map(str::to_owned);
+        let (uncalled, dns_step) = (Some(NotCallableReason::NoExports), Some("Set up DNS.".to_owned()));
+        let reached = vec!["east".to_owned()];
+        let text = text(&ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled, dns_step });
+        assert!(text.ends_with(".\n\nSet up DNS."), "{text}");
+    }
+
+    #[test]
     fn the_network_of_values_files_is_read_from_the_agent_s_arguments() {
         let manifests = |more: &str| format!("  args:\n    - agent\n    - {more}\n    - --log=info\n");
         assert_eq!(rendered_network(&manifests("--network=flat")), Some("flat"));
