@@ -34,6 +34,9 @@ fn denied(checked: &CheckedCalls) -> BTreeMap<ServiceCaller, &str> {
 }
 
 /// One entry for each service and exporter that refuses a caller whom another exporter admits.
+///
+/// This covers a failover of the called service, but not a move of the caller to another cluster. It considers only existing pods, and
+/// does not compare the policies' conditions on methods, paths or tokens.
 #[must_use]
 pub fn refused_failovers(clusters: &BTreeMap<ClusterName, CheckedCalls>) -> Vec<RefusedFailover> {
     let mut admitted = BTreeMap::new();

@@ -12,6 +12,7 @@ use webpki::aws_lc_rs as algorithm;
 
 /// The signature algorithms of peers outside the federation: foreign trust domains and web servers. `all` applies to
 /// certificates, and `mapping` to handshakes. TLS 1.3 uses only the first algorithm of each scheme.
+/// A backend with a P-521 key needs TLS 1.3: in TLS 1.2 a client must offer the curve for the key exchange too.
 pub(crate) static EXTERNAL_SIGNATURE_ALGORITHMS: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     all: &[
         algorithm::ECDSA_P256_SHA256,

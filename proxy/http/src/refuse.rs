@@ -34,6 +34,7 @@ pub async fn refuse(client: &mut (impl AsyncRead + AsyncWrite + Unpin), error: P
 
 /// Sends the last bytes, and discards what the client still sends. A close with unread data would reset the connection, and
 /// the client might lose the reply.
+/// The time for this is limited, so a client that keeps uploading gets a reset. It avoids that with `Expect: 100-continue`.
 pub(crate) async fn reply_and_linger(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     reply: &[u8],

@@ -186,6 +186,7 @@ fn client_validations(
 }
 
 /// The TLS configuration of each listener that can complete a handshake. An unchanged one keeps its session tickets valid.
+/// A ticket resumes a session only at the same replica and listener, and never with client certificates.
 fn listener_tls(items: &IngressItems, last: Option<&IngressSnapshot>) -> OrdMap<String, Arc<ListenerTls>> {
     let mut all = OrdMap::new();
     for listener in items.gateway.parsed.listeners.iter() {

@@ -50,6 +50,9 @@ pub(crate) enum AuthorizerError {
 }
 
 /// Asks authorizers on behalf of the pod that a policy protects.
+///
+/// If an imported authorizer is also a route's backend, or local pods call it through the gateway, a gateway uses only its endpoints
+/// behind the gateways of other clusters.
 #[derive(Clone, Copy)]
 pub(crate) struct AuthorizerClient<'a> {
     pub(crate) context: &'a Arc<ProxyContext>,

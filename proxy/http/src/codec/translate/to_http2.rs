@@ -72,6 +72,8 @@ pub(crate) fn decode_request(
     if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
+    // A target with an unescaped `<` or `>`, bytes that are not UTF-8, a backtick in the path or `"` in the query may be refused
+    // here, although an HTTP/1 backend would get it. Browsers percent-encode these.
     let mut request = carrier::carry_target(&mut headers, view.target())
         .and_then(|target| {
             Uri::builder().scheme(Scheme::HTTP).authority(&*host).path_and_query(target).build()
