@@ -56,7 +56,7 @@ check_versions() {
 
 clusters_check() {
   local cluster known instances
-  [[ "$(uname -s)" == Linux ]] || fail "the program sealane runs on Linux only: run the lab there, or in a virtual machine"
+  [[ "$(uname -s)" == Linux ]] || fail "the lab needs Linux: on macOS, follow docs/start/tutorial.md instead"
   [[ -n "${SEALANE_BIN:-}${SEALANE_IMAGE:-}" ]] || has_glibc ||
     fail "the program sealane of the image needs glibc 2.$glibc_minor or newer, which this machine lacks: $build_it"
   command -v docker >/dev/null || fail "docker is missing: install it (https://docs.docker.com/get-docker)"

@@ -40,19 +40,30 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Args as ClapArgs, CommandFactory, FromArgMatches, Parser, Subcommand};
-use sealane_capture::CaptureArgs;
 use sealane_client::exit;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_demo::DemoArgs;
-use sealane_demo::echo_app::AppArgs;
-use sealane_demo::echo_app::call::CallArgs;
-use sealane_demo::echo_app::sniff::OverhearArgs;
 use sealane_diagnostics::problem::Code;
 use sealane_log::LogArgs;
 use sealane_runtime::key_exchange::PostQuantumArgs;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+
+cfg_select! {
+    target_os = "linux" => {
+        use sealane_capture::CaptureArgs;
+        use sealane_demo::DemoArgs;
+        use sealane_demo::echo_app::{AppArgs, call::CallArgs, sniff::OverhearArgs};
+        use sealane_node::Args as NodeProxyArgs;
+        use sealane_proxy::Args as ProxyArgs;
+    }
+    _ => {
+        use crate::needs_linux::{
+            UnparsedArgs as AppArgs, UnparsedArgs as CallArgs, UnparsedArgs as CaptureArgs, UnparsedArgs as DemoArgs,
+            UnparsedArgs as NodeProxyArgs, UnparsedArgs as OverhearArgs, UnparsedArgs as ProxyArgs,
+        };
+    }
+}
 
 /// Connects clusters into one federation. Workloads in one cluster can call the services that other clusters export: by
 /// name, encrypted, and with verified identities on both sides.
@@ -313,7 +324,7 @@ pub enum Command {
     /// A sidecar encrypts and authorizes the connections of one pod. A gateway forwards connections from other networks into
     /// its cluster.
     #[command(args = unused_globals::none())]
-    Proxy(Box<sealane_proxy::Args>),
+    Proxy(Box<ProxyArgs>),
     /// Remove all objects that Sealane's agents created in a Kubernetes cluster. Uninstalling the chart runs this
     /// automatically.
     #[command(after_help = crate::uninstall::HELP, args = unused_globals::none())]
@@ -341,7 +352,7 @@ pub enum Command {
     Capture(CaptureArgs),
     /// Run the node proxy, or wait for it. The chart's DaemonSet and the pods' init containers run this command.
     #[command(hide = true)]
-    NodeProxy(Box<sealane_node::Args>),
+    NodeProxy(Box<NodeProxyArgs>),
     /// Run the demo's sample application.
     #[command(hide = true)]
     App(AppArgs),
@@ -373,6 +384,21 @@ impl Command {
             Command::Stat(args) => args.check_options(),
             _ => Ok(()),
         }
+    }
+
+    /// Whether only the program for Linux has the command.
+    pub(crate) fn needs_linux(&self) -> bool {
+        matches!(
+            self,
+            Command::Demo(_)
+                | Command::Proxy(_)
+                | Command::Capture(_)
+                | Command::NodeProxy(_)
+                | Command::App(_)
+                | Command::Call(_)
+                | Command::Overhear(_)
+                | Command::Guard { .. }
+        )
     }
 
     /// Whether the command installs or starts other components, which do not get its flags.

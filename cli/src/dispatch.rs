@@ -1,5 +1,8 @@
 //! Dispatches the command line to its command, on a suitable runtime.
 
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "linux")]
 mod proxy;
 mod remote;
 
@@ -19,7 +22,6 @@ use sealane_client::exit::CommandFailure;
 use sealane_client::output::OutputFormat;
 use sealane_client::rest::StatusClient;
 use sealane_core::state::UserRole;
-use sealane_demo::{echo_app, harness};
 use sealane_runtime::key_exchange::PostQuantumArgs;
 use std::future::Future;
 use std::process::ExitCode;
@@ -32,6 +34,7 @@ use tokio::runtime::{Builder, Runtime};
 pub fn run(args: Args) -> Result<ExitCode> {
     let Args { global, post_quantum, command } = args;
     post_quantum.install();
+    let _copies = crate::transcode::TemporaryCopies;
     if !command.queries_servers() {
         reject_global_options(&global, command.has_format())?;
     }
@@ -67,18 +70,11 @@ pub fn run(args: Args) -> Result<ExitCode> {
             run_single_threaded(federation_root::run(command, global.output))?
         }
         Command::Agent(args) => multi_thread_runtime()?.block_on(sealane_agent::run(args))?,
-        Command::Proxy(args) => proxy::run(*args)?,
-        Command::App(args) => run_single_threaded(echo_app::run(args))?,
-        Command::Call(args) => run_single_threaded(echo_app::call::run(args))?,
-        Command::Overhear(args) => run_single_threaded(echo_app::sniff::run(args))?,
-        Command::Capture(args) => capture(&args)?,
-        Command::NodeProxy(args) => sealane_node::run(*args)?,
         Command::Problem { code } => commands::problem::run(code, global.output)?,
         Command::Completion { shell } => completion::script(shell)?,
         Command::Complete { words } => {
             run_single_threaded(completion::complete(&args::command_with_descriptions(), &words))?
         }
-        Command::Guard { directory } => harness::cleanup::wait_and_clean_up(&directory)?,
         Command::Kubernetes(KubernetesCommand::Enter(args)) => {
             run_multi_threaded_logged("info", controller::enter(args))?
         }
@@ -99,7 +95,10 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Check(args) => return run_single_threaded(commands::check::run(global, *args)),
         Command::Convert(args) => return convert::run(&args, global.output),
         Command::Validate(args) => return validate::run(&args, global.output),
-        Command::Demo(args) => return run_multi_threaded_logged("warn", sealane_demo::run(args)),
+        #[cfg(target_os = "linux")]
+        command if command.needs_linux() => return linux::run(command),
+        #[cfg(not(target_os = "linux"))]
+        command if command.needs_linux() => bail!(crate::needs_linux::NeedsLinux::of_this_process()),
         command => run_single_threaded(administer(global, command))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -267,16 +266,6 @@ async fn once(client: StatusClient, command: &Command, format: OutputFormat) -> 
 
 fn multi_thread_runtime() -> Result<Runtime> {
     Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")
-}
-
-fn capture(args: &sealane_capture::CaptureArgs) -> Result<()> {
-    run_single_threaded(async {
-        if let Some(warning) = sealane_capture::write(args)? {
-            tracing::warn!(%warning, "wrote the capture rules without the reports of UDP");
-        }
-        let Some(port) = args.wait_for_admin_port else { return Ok(()) };
-        sealane_node::wait_for_sidecar(port.get()).await
-    })
 }
 
 /// Runs a command on one thread, with warnings logged to standard error.

@@ -1,6 +1,7 @@
 //! The operator CLI: commands, installation, backups, and the controller that runs next to a server on Kubernetes.
 //!
 //! - `args`, `dispatch`, `completion`: the command line, and shell completion.
+//! - `needs_linux`: on macOS, replaces the proxies and the demo with a message.
 //! - `commands`: the user commands, one per file.
 //! - `install`, `uninstall`, `k8s`: install Sealane with the charts that are built into the program, and remove it; access
 //!   to clusters.
@@ -32,6 +33,8 @@ mod http_resolver;
 pub mod install;
 pub mod k8s;
 mod manifest_input;
+#[cfg(any(test, not(target_os = "linux")))]
+pub mod needs_linux;
 pub mod options;
 mod output_file;
 mod transcode;

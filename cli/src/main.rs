@@ -1,6 +1,5 @@
 //! `sealane`: operator commands, every component, and the demo.
 
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sealane::args::Args;
 use sealane_runtime::error_text::report_fatal_error;
 use std::process::ExitCode;
@@ -11,14 +10,14 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Nearly every command holds a private key. Clearing the dumpable flag disables core dumps, and keeps other processes of
-    // the same user from reading the key by ptrace or through /proc/PID.
-    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+    // Nearly every command holds a private key.
+    if let Err(error) = sealane_runtime::process::disable_core_dumps() {
         return report_fatal_error(
             "sealane",
-            anyhow::Error::new(error).context("cannot clear the dumpable flag").as_ref(),
+            anyhow::Error::new(error).context("cannot disable core dumps").as_ref(),
         );
     }
+    #[cfg(target_os = "linux")]
     if let Err(error) = sealane_demo::harness::process::die_with_parent() {
         return report_fatal_error("sealane", error.as_ref());
     }

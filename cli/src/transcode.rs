@@ -4,17 +4,17 @@
 //! The user's file is never changed. A file that the other program can read is passed on as it is.
 
 use anyhow::{Context, Result, ensure};
-use rustix::fs::{MemfdFlags, memfd_create};
 use sealane_agent_k8s::kubeconfig::{self, KubeconfigFiles};
 use sealane_core::text::encoding;
 use sealane_runtime::file::{self, FileAccess};
+use sealane_runtime::mutex::lock;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::IntoRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex};
+use tempfile::TempPath;
 
 /// The size limit of a file that is converted to UTF-8. Helm stores a release, with its values, in a Secret of at most 1
 /// MiB.
@@ -27,6 +27,17 @@ static KUBECONFIG: LazyLock<Option<OsString>> = LazyLock::new(|| {
     let usable: Vec<PathBuf> = paths.iter().map(|path| kubeconfig_for_kubectl(path)).collect();
     std::env::join_paths(&usable).ok().filter(|_| usable != paths)
 });
+
+static TEMPORARY_COPIES: Mutex<Vec<TempPath>> = Mutex::new(Vec::new());
+
+/// Deletes the copies on disk when it is dropped, at the end of the command.
+pub(crate) struct TemporaryCopies;
+
+impl Drop for TemporaryCopies {
+    fn drop(&mut self) {
+        lock(&TEMPORARY_COPIES).clear();
+    }
+}
 
 /// A command for kubectl or Helm that can read the user's kubeconfigs.
 pub(crate) fn command_with_kubeconfig(program: &str) -> Command {
@@ -43,7 +54,7 @@ fn kubeconfig_for_kubectl(path: &Path) -> PathBuf {
         return path.to_owned();
     };
     let copy =
-        serde_json::to_vec(&decoded.config).map_err(io::Error::other).and_then(|json| memory_file(&json));
+        serde_json::to_vec(&decoded.config).map_err(io::Error::other).and_then(|json| private_copy(&json));
     copy.unwrap_or_else(|error| {
         sealane_client::output::print_progress(&format!(
             "cannot convert {} to UTF-8: {error}",
@@ -53,13 +64,13 @@ fn kubeconfig_for_kubectl(path: &Path) -> PathBuf {
     })
 }
 
-/// The path of a credentials file in UTF-8: the file itself, or a copy in memory.
+/// The path of a credentials file in UTF-8: the file itself, or a private copy.
 pub(crate) fn credentials_file(path: &Path) -> Result<PathBuf> {
     let bytes = read(path)?;
     if path.is_file() && encoding::is_plain_utf8(&bytes) {
         return Ok(path.to_owned());
     }
-    Ok(memory_file(encoding::decode_strict(&bytes)?.as_bytes())?)
+    Ok(private_copy(encoding::decode_strict(&bytes)?.as_bytes())?)
 }
 
 /// Returns the path of a Helm values file in UTF-8: the file or URL itself, or else a converted copy written to `copy`. A
@@ -86,12 +97,31 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Creates an in-memory file (memfd) that only this user can open, and that ends with this process. Child processes inherit
-/// the descriptor, because they cannot open /proc/PID/fd of this non-dumpable process.
+/// Creates a file that only this user can open, and that ends with this command.
+fn private_copy(content: &[u8]) -> io::Result<PathBuf> {
+    cfg_select! {
+        target_os = "linux" => { memory_file(content) }
+        _ => { temporary_file(content) }
+    }
+}
+
+/// Child processes inherit the descriptor of the memfd, because they cannot open /proc/PID/fd of this non-dumpable process.
+#[cfg(target_os = "linux")]
 fn memory_file(content: &[u8]) -> io::Result<PathBuf> {
-    let mut file = File::from(memfd_create("sealane", MemfdFlags::empty())?);
+    use std::os::fd::IntoRawFd;
+    let mut file = File::from(rustix::fs::memfd_create("sealane", rustix::fs::MemfdFlags::empty())?);
     file.write_all(content)?;
     Ok(format!("/proc/self/fd/{}", file.into_raw_fd()).into())
+}
+
+/// An unlinked file would not do on macOS: all who open /dev/fd/N share one offset, so only the first reader gets the content.
+#[cfg(any(test, not(target_os = "linux")))]
+fn temporary_file(content: &[u8]) -> io::Result<PathBuf> {
+    let mut file = tempfile::NamedTempFile::with_prefix("sealane-")?;
+    file.write_all(content)?;
+    let path = file.path().to_owned();
+    lock(&TEMPORARY_COPIES).push(file.into_temp_path());
+    Ok(path)
 }
 
 #[cfg(test)]
@@ -116,5 +146,15 @@ mod tests {
 
         let url = Path::new("https://example.org/values.yaml");
         assert_eq!(values_file(url, copy.clone()).unwrap(), url);
+    }
+
+    #[test]
+    fn without_memfd_a_copy_is_private_and_ends_with_the_command() {
+        use std::os::unix::fs::PermissionsExt;
+        let path = temporary_file(b"token: x").unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(Command::new("cat").args([&path, &path]).output().unwrap().stdout, b"token: xtoken: x");
+        drop(TemporaryCopies);
+        assert!(!path.exists());
     }
 }

@@ -2,7 +2,6 @@
 
 use anyhow::Context;
 use clap::Parser;
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sealane_runtime::error_text::report_fatal_error;
 use sealane_runtime::key_exchange::PostQuantumArgs;
 use std::process::ExitCode;
@@ -29,8 +28,8 @@ fn main() -> ExitCode {
 }
 
 fn run() -> anyhow::Result<()> {
-    // The proxy holds a private key, so disable core dumps and ptrace. The flag does not survive the `exec` in `sealane proxy`.
-    set_dumpable_behavior(DumpableBehavior::NotDumpable).context("cannot clear the dumpable flag")?;
+    // The call in `sealane proxy` does not survive its `exec`.
+    sealane_runtime::process::disable_core_dumps().context("cannot disable core dumps")?;
     let ProgramArgs { post_quantum, args } = ProgramArgs::parse();
     post_quantum.install();
     sealane_proxy::run(args)

@@ -73,6 +73,13 @@ test_static_programs() {
   SEALANE_BIN="$program" run_matching names_resolve_as_with_glibc && return "$status"
 }
 
+# check_macos: type-checks and lints the program for macOS. Linking it would need Apple's frameworks.
+check_macos() {
+  local compiler
+  compiler="$(packaging/zig-cc aarch64-apple-darwin aarch64-macos)" || return
+  CC_aarch64_apple_darwin="$compiler" AR_aarch64_apple_darwin=ar cargo check --locked -p sealane --target aarch64-apple-darwin
+}
+
 # fuzz: runs each fuzz target for five minutes.
 fuzz() {
   local targets target status=0
@@ -95,6 +102,7 @@ nightly_tier() {
   for part in "${selected[@]}"; do
     case "$part" in
       static) step "static programs" test_static_programs ;;
+      macos) step macOS check_macos ;;
       benchmark) SEALANE_BENCHMARK=1 RUST_TEST_THREADS=1 run_groups benchmark ;;
       properties) PROPTEST_CASES=1024 PROPTEST_MAX_GLOBAL_REJECTS=65536 run_groups "${unit_groups[@]}" ;;
       simulator)

@@ -8,14 +8,16 @@
 //! heartbeat, the stats report, and the checks of revocations, subscriptions, certificates and roots. Give a new periodic
 //! job a period that is a multiple of 5 s, or arm its timer only while it has work.
 
+#[cfg(target_os = "linux")]
 mod timerfd;
 
+#[cfg(target_os = "linux")]
+pub use timerfd::use_timerfd;
+
 use rustix::time::{ClockId, clock_gettime};
-use std::io;
 use std::pin::Pin;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::LazyLock;
 use std::time::Duration;
-use timerfd::TimerQueue;
 use tokio::time::Instant;
 
 static BOOT_TIME: LazyLock<Instant> = LazyLock::new(|| {
@@ -23,28 +25,15 @@ static BOOT_TIME: LazyLock<Instant> = LazyLock::new(|| {
     let now = std::time::Instant::now();
     now.checked_sub(uptime).unwrap_or(now).into()
 });
-static TIMER_QUEUE: OnceLock<TimerQueue> = OnceLock::new();
 
-/// Moves this module's timers from Tokio's timer wheel to a `timerfd`. The wheel wakes the process at each level that a timer
-/// cascades through: three times for a sleep of five seconds.
-///
-/// Call it in a runtime that lives as long as the process. The timers then ignore Tokio's paused time.
-///
-/// # Errors
-/// Fails if the `timerfd` cannot be created.
-pub fn use_timerfd() -> io::Result<()> {
-    let queue = TimerQueue::new()?;
-    tokio::spawn(TIMER_QUEUE.get_or_init(|| queue).run());
-    Ok(())
-}
-
-/// Sleeps until `deadline`. After [`use_timerfd`] that takes one wake-up, and none if it is cancelled. It may also take a
+/// Sleeps until `deadline`. After `use_timerfd` that takes one wake-up, and none if it is cancelled. It may also take a
 /// system call, so use Tokio's timers for connections and requests.
 pub async fn sleep_until(deadline: Instant) {
-    match TIMER_QUEUE.get() {
-        Some(queue) => queue.sleep_until(deadline.into_std()).await,
-        None => tokio::time::sleep_until(deadline).await,
+    #[cfg(target_os = "linux")]
+    if let Some(queue) = timerfd::TIMER_QUEUE.get() {
+        return queue.sleep_until(deadline.into_std()).await;
     }
+    tokio::time::sleep_until(deadline).await;
 }
 
 /// The next multiple of `period`, which is at most one period away.

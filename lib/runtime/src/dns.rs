@@ -1,4 +1,5 @@
 //! The stub resolver of all Sealane programs. It follows glibc, also in a program that is linked with musl (ADR 62).
+//! On macOS, the C library resolves all names.
 //!
 //! This file selects the source of a name's addresses. `client` queries nameservers, and `egress::DnsCache` caches the results.
 
@@ -23,7 +24,6 @@ use sealane_core::net::resolv_conf::{
 use sealane_core::text::encoding;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -33,6 +33,21 @@ const NSSWITCH_PATH: &str = "/etc/nsswitch.conf";
 const MAX_FILE_BYTES: u64 = 128 << 20;
 /// The maximum number of concurrent lookups. Each has two sockets. Further lookups wait.
 const MAX_LOOKUPS: usize = 512;
+
+/// The C library of a program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CLibrary {
+    Glibc,
+    Musl,
+    /// Only this library knows the nameservers of each domain, such as those of a VPN. `resolv.conf` lacks them.
+    MacOs,
+}
+
+const C_LIBRARY: CLibrary = match (cfg!(target_os = "linux"), cfg!(target_env = "gnu")) {
+    (true, true) => CLibrary::Glibc,
+    (true, false) => CLibrary::Musl,
+    (false, _) => CLibrary::MacOs,
+};
 
 /// Where the addresses of a name come from.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,7 +70,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     let _permit = LOOKUPS.acquire().await.map_err(io::Error::other)?;
     let name = host.to_owned();
-    let source = spawn_blocking(move || select_source(&name, read_settings)).await?;
+    let source = spawn_blocking(move || select_source(&name, C_LIBRARY, read_settings)).await?;
     let mut found = match source.map_err(io::Error::other)? {
         #[expect(clippy::disallowed_methods, reason = "only the C library can load NSS modules")]
         AddressSource::CLibrary => return Ok(tokio::net::lookup_host((host, port)).await?.collect()),
@@ -85,9 +100,15 @@ fn lookup_error(error: ResolveError) -> io::Error {
 
 fn select_source(
     host: &str,
+    library: CLibrary,
     read: impl Fn(&str) -> Result<String, FileError>,
 ) -> Result<AddressSource, FileError> {
-    if is_numeric(host) || cfg!(target_env = "gnu") && needs_nss(&read(NSSWITCH_PATH)?) {
+    let needs_library = match library {
+        CLibrary::Glibc => needs_nss(&read(NSSWITCH_PATH)?),
+        CLibrary::Musl => false,
+        CLibrary::MacOs => true,
+    };
+    if needs_library || is_numeric(host) {
         return Ok(AddressSource::CLibrary);
     }
     let hosts = read(HOSTS_PATH)?;
@@ -135,8 +156,12 @@ fn environment() -> ResolverEnvironment {
         local_domain: env_var("LOCALDOMAIN"),
         res_options: env_var("RES_OPTIONS"),
         hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        #[cfg(target_os = "linux")]
         interface_index: |name| {
-            rustix::net::netdevice::name_to_index(UnixDatagram::unbound().ok()?, name).ok()
+            rustix::net::netdevice::name_to_index(std::os::unix::net::UnixDatagram::unbound().ok()?, name)
+                .ok()
         },
+        #[cfg(not(target_os = "linux"))]
+        interface_index: |_| None,
     }
 }

@@ -26,7 +26,7 @@ impl<F> IncrementalSync<F> {
 impl<F: Write + AsFd> Write for IncrementalSync<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced_bytes >= BYTES_PER_SYNC {
-            rustix::fs::fdatasync(&self.file)?;
+            rustix::fs::fsync(&self.file)?;
             self.unsynced_bytes = 0;
         }
         let written = self.file.write(bytes)?;

@@ -15,9 +15,11 @@
 //! - `disk`: the free space of a disk, and whether it accepts writes.
 //! - `aligned_timer`: periodic timers that fire together in all processes of a machine, so that an idle process wakes up
 //!   less often.
-//! - `descriptor_channel`, `process`: messages with file descriptors between two processes; the limit of open files.
+//! - `descriptor_channel`, `process`: messages with file descriptors between two processes; the limit of open files, and core dumps.
 //! - `mutex`: locks without poisoning.
 //! - `error_text`: turns errors of libraries and of the operating system into messages.
+//!
+//! The crate also builds for macOS, for the CLI. There it lacks `descriptor_channel`, the `timerfd` and some socket options.
 //!
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 
@@ -25,6 +27,7 @@ pub mod acceptor;
 pub mod aligned_timer;
 pub mod backoff;
 pub mod bundle_endpoint;
+#[cfg(target_os = "linux")]
 pub mod descriptor_channel;
 pub mod disk;
 pub mod dns;

@@ -37,10 +37,7 @@ pub(super) async fn groups(
 ) -> Vec<CheckGroup> {
     let mut groups = Vec::new();
     if all_checks {
-        groups.push(CheckGroup {
-            name: "kernel",
-            checks: vec![check_capture(try_capture_rules().await), check_open_files()],
-        });
+        groups.push(CheckGroup { name: "kernel", checks: check_kernel(std::env::consts::OS).await });
     }
     let mut ports: Vec<CheckResult> =
         listen.iter().map(|address| check_listen_address(*address, try_bind(*address))).collect();
@@ -62,6 +59,16 @@ pub(super) async fn groups(
         groups.push(CheckGroup { name: "network", checks });
     }
     groups
+}
+
+async fn check_kernel(operating_system: &str) -> Vec<CheckResult> {
+    if operating_system != "linux" {
+        return vec![CheckResult::warning(
+            "this machine cannot run a proxy, which needs Linux",
+            "to check a cluster, add --kube-context; to check a host, run the command there",
+        )];
+    }
+    vec![check_capture(try_capture_rules().await), check_open_files()]
 }
 
 /// Installs a sidecar's rules in a throwaway network namespace, which ends with the child process.
@@ -236,5 +243,11 @@ mod tests {
             results(groups(&[address], &[target], false).await),
             [CheckOutcome::Passed, CheckOutcome::Failed]
         );
+    }
+
+    #[tokio::test]
+    async fn macos_gets_one_warning_instead_of_the_checks_of_linux() {
+        let checks = format!("{:?}", check_kernel("macos").await);
+        assert!(checks.contains("which needs Linux") && !checks.contains("unshare"), "{checks}");
     }
 }

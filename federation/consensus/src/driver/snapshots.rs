@@ -9,7 +9,8 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// A snapshot gets a third of another thread's CPU share, so that it delays reconnecting agents less. Linux applies it to one thread.
+/// A snapshot gets a third of another thread's CPU share, so that it delays reconnecting agents less. Linux applies it to one
+/// thread, but macOS would apply it to the whole process.
 const SNAPSHOT_NICE_INCREMENT: i32 = 5;
 
 /// An iterator over a snapshot's records. The snapshot is complete only if it yields no error.
@@ -90,7 +91,9 @@ impl SnapshotStore for FileSnapshotStore {
     fn spawn_background(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError> {
         let thread = std::thread::Builder::new().name("snapshot".into());
         let job = move || {
-            if let Err(error) = rustix::process::nice(SNAPSHOT_NICE_INCREMENT) {
+            if cfg!(target_os = "linux")
+                && let Err(error) = rustix::process::nice(SNAPSHOT_NICE_INCREMENT)
+            {
                 tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
             }
             job();

@@ -160,14 +160,16 @@ async fn handshake(
 }
 
 /// Sets `TCP_NODELAY`, keepalive and `TCP_USER_TIMEOUT`, so that a dead peer is detected both with unacknowledged data and
-/// on an idle connection.
+/// on an idle connection. macOS has no `TCP_USER_TIMEOUT`.
 pub(crate) fn set_socket_options(stream: &TcpStream, idle_timeout: Duration) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
     socket.set_tcp_keepalive(
         &socket2::TcpKeepalive::new().with_time(idle_timeout).with_interval(idle_timeout).with_retries(3),
     )?;
-    socket.set_tcp_user_timeout(Some(idle_timeout))
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(idle_timeout))?;
+    Ok(())
 }
 
 /// Returns when the peer's certificate expires or is revoked. Triggers `drain` shortly before expiry.

@@ -74,5 +74,9 @@ impl HandshakeQueue {
 /// readiness of a new stream is only a guess.
 fn is_closed_by_client(stream: &TcpStream) -> bool {
     let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut [PollFd::new(stream, PollFlags::RDHUP)], Some(&no_wait)).is_ok_and(|ready| ready > 0)
+    let closed = cfg_select! {
+        target_os = "linux" => PollFlags::RDHUP,
+        _ => PollFlags::HUP,
+    };
+    poll(&mut [PollFd::new(stream, closed)], Some(&no_wait)).is_ok_and(|ready| ready > 0)
 }

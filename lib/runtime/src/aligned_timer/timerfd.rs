@@ -6,11 +6,26 @@ use rustix::time::{
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
+
+pub(super) static TIMER_QUEUE: OnceLock<TimerQueue> = OnceLock::new();
+
+/// Moves the aligned timers from Tokio's timer wheel to a `timerfd`. The wheel wakes the process at each level that a timer
+/// cascades through: three times for a sleep of five seconds.
+///
+/// Call it in a runtime that lives as long as the process. The timers then ignore Tokio's paused time.
+///
+/// # Errors
+/// Fails if the `timerfd` cannot be created.
+pub fn use_timerfd() -> io::Result<()> {
+    let queue = TimerQueue::new()?;
+    tokio::spawn(TIMER_QUEUE.get_or_init(|| queue).run());
+    Ok(())
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct TimerKey {
@@ -48,7 +63,7 @@ impl Drop for Registration<'_> {
 
 impl TimerQueue {
     #[allow(unsafe_code, reason = "Tokio has no safe way to register a descriptor")]
-    pub(super) fn new() -> io::Result<Self> {
+    fn new() -> io::Result<Self> {
         let timerfd =
             timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         // SAFETY: the registration owns the descriptor.
@@ -57,7 +72,7 @@ impl TimerQueue {
     }
 
     /// Fires the timers, until the runtime shuts down.
-    pub(super) async fn run(&self) {
+    async fn run(&self) {
         while let Ok(mut readiness) = self.timerfd.readable().await {
             // Nothing needs to be read: setting a `timerfd` also resets its count of expirations.
             readiness.clear_ready();

@@ -180,7 +180,7 @@ fn the_hosts_file_and_localhost_need_no_nameserver() {
     let read = |path: &str| {
         Ok(if path == HOSTS_PATH { "192.0.2.1 a DB\n192.0.2.2 db # web" } else { "" }.to_owned())
     };
-    let source = |host| select_source(host, read).unwrap();
+    let source = |host| select_source(host, CLibrary::Glibc, read).unwrap();
     assert_eq!(source("db"), AddressSource::Local(vec![ip(1), ip(2)]));
     assert_eq!(
         source("localhost"),
@@ -191,7 +191,7 @@ fn the_hosts_file_and_localhost_need_no_nameserver() {
 }
 
 #[test]
-fn glibc_resolves_names_on_a_machine_with_other_nss_sources() {
+fn the_c_library_resolves_names_on_macos_and_with_other_nss_sources_of_glibc() {
     for (nsswitch, expected) in [
         ("", false),
         ("passwd: files systemd\n#hosts: nis\nhosts:\tfiles  dns # mdns", false),
@@ -199,8 +199,9 @@ fn glibc_resolves_names_on_a_machine_with_other_nss_sources() {
         ("hosts: dns files", true),
     ] {
         let read = |path: &str| Ok(if path == NSSWITCH_PATH { nsswitch } else { "" }.to_owned());
-        let uses_glibc = select_source("db", read).unwrap() == AddressSource::CLibrary;
-        assert_eq!(uses_glibc, expected && cfg!(target_env = "gnu"), "{nsswitch}");
+        let is_used = |library| select_source("db", library, read).unwrap() == AddressSource::CLibrary;
+        let libraries = [CLibrary::Glibc, CLibrary::Musl, CLibrary::MacOs];
+        assert_eq!(libraries.map(is_used), [expected, false, true], "{nsswitch}");
     }
 }
 

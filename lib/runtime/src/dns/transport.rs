@@ -106,9 +106,7 @@ async fn receive(socket: &UdpSocket, id: [u8; 2]) -> io::Result<Vec<u8>> {
 
 fn connect_udp(nameserver: SocketAddr, mark: Option<u32>) -> io::Result<UdpSocket> {
     let socket = udp_socket(nameserver)?;
-    if let Some(mark) = mark {
-        socket.set_mark(mark)?;
-    }
+    crate::tcp::set_mark(&socket, mark)?;
     socket.connect(&nameserver.into())?;
     UdpSocket::from_std(socket.into())
 }
@@ -118,5 +116,7 @@ fn connect_udp(nameserver: SocketAddr, mark: Option<u32>) -> io::Result<UdpSocke
 /// # Errors
 /// Fails if the kernel lacks the family, or no descriptor is free.
 pub fn udp_socket(family: SocketAddr) -> io::Result<Socket> {
-    Socket::new(Domain::for_address(family), Type::DGRAM.nonblocking(), None)
+    let socket = Socket::new(Domain::for_address(family), Type::DGRAM, None)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
