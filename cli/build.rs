@@ -86,7 +86,11 @@ fn write_chart_with_image(file: &Path, copy: &Path, image: &str) -> Result<PathB
 fn collect(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), Box<dyn Error>> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            collect(&entry?.path(), files)?;
+            let entry = entry?;
+            // Editors and the Finder leave hidden files, such as `.DS_Store`.
+            if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                collect(&entry.path(), files)?;
+            }
         }
     } else if path.is_file() {
         files.push(path.to_owned());

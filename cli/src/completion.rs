@@ -28,7 +28,7 @@ Examples:
   sealane completion zsh > \"${fpath[1]}/_sealane\"
   sealane completion fish > ~/.config/fish/completions/sealane.fish
 
-In bash, `source <(sealane completion bash)` is enough for the current shell. The completion also offers the names of your \
+In bash, `eval \"$(sealane completion bash)\"` is enough for the current shell. The completion also offers the names of your \
 clusters and services, and the contexts of your kubeconfig.";
 
 /// A shell that has a completion script.

@@ -48,10 +48,7 @@ impl fmt::Display for NeedsLinux {
         if self.released_image.is_none() {
             write!(f, "Run `docker build` once, in a checkout of Sealane. ")?;
         }
-        write!(
-            f,
-            "If the command uses files or listens for other programs, add Docker's --volume or --publish."
-        )
+        write!(f, "For files, ports and `demo --keep`, see docs/start/download.md#macos.")
     }
 }
 

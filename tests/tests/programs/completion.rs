@@ -25,7 +25,7 @@ const SHELLS: [CompletionShell; 3] = [
         inside: "bin/bash",
         plain: &["--norc", "--noprofile"],
         script: r#"
-            source <(sealane completion bash)
+            eval "$(sealane completion bash)"
             complete -p sealane > /dev/null || exit 1
             COMP_WORDS=(sealane "$@")
             COMP_CWORD=$#

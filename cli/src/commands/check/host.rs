@@ -135,7 +135,7 @@ fn check_listen_address(address: SocketAddr, free: io::Result<()>) -> CheckResul
         Ok(()) => CheckResult::passed(format!("{address} is free")),
         Err(error) => CheckResult::failed(
             format!("cannot listen on {address}: {}", describe_io_error(&error)),
-            "choose another address, or stop the program that uses this one (`ss -ltnp` names it)",
+            "choose another address, or stop the program that uses this one (`ss -ltnp` or `lsof -i` names it)",
         ),
     }
 }
