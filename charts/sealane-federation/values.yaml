@@ -188,8 +188,8 @@ backup:
     limits: {memory: 128Mi}
 
 restore:
-  # -- A backup, or a bucket folder with backups, from which the first server restores a federation that has lost all servers.
-  # First restore the Secret `federation.secretName` from its copy. The restore runs once, and also uses
+  # -- A backup in a bucket, or a bucket folder with backups, from which the first server restores a federation that has lost all servers.
+  # With `-`, it reads a file that you send with `kubectl attach`. First restore the Secret `federation.secretName` from its copy. The restore runs once, and also uses
   # `backup.existingSecret` and `backup.metadataCredentials`
   from: ""
 

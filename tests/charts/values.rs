@@ -166,6 +166,7 @@ fn accepted_values_are_valid_for_the_program() -> Result<()> {
             "backup.enabled=true,backup.destination=azblob://acme/safe/a,restore.from=gs://safe,backup.metadataCredentials=true",
         ),
         ("sealane-cluster", "cluster.interestSelector=example.org/team=a\\, mesh\\,b="),
+        ("sealane-federation", "restore.from=-"),
         ("sealane-cluster", "cluster.network=a.b_c-9"),
         ("sealane-cluster", "derivedServices.labels.app\\.kubernetes\\.io/part-of=a_b"),
         ("sealane-cluster", "derivedServices.labels.owner="),
@@ -198,6 +199,20 @@ fn a_cluster_can_opt_out_of_sharing_its_routes_and_policies() -> Result<()> {
     if helm_available("a_cluster_can_opt_out_of_sharing_its_routes_and_policies") {
         let rendered = render("sealane-cluster", None, &["telemetry.configDetails=false"])?;
         assert!(rendered.contains("- --no-config-details\n"));
+    }
+    Ok(())
+}
+
+#[test]
+fn only_a_restore_from_a_file_opens_standard_input() -> Result<()> {
+    if !helm_available("only_a_restore_from_a_file_opens_standard_input") {
+        return Ok(());
+    }
+    for (value, expected) in [("restore.from=-", true), ("restore.from=s3://safe", false)] {
+        let all = objects(&render("sealane-federation", None, &[value])?)?;
+        let servers = all.iter().find(|object| object["kind"] == "StatefulSet").context("no StatefulSet")?;
+        let enter = &servers["spec"]["template"]["spec"]["initContainers"][0];
+        assert_eq!([enter["stdin"] == true, enter["stdinOnce"] == true], [expected; 2], "{value}");
     }
     Ok(())
 }

@@ -56,7 +56,11 @@ spec:
             {{- end }}
             {{- include "sealane.members" . | trim | nindent 12 }}
           env: {{- include "sealane.place" . | nindent 12 }}
-          {{- if and $restore.from $backup.existingSecret }}
+          {{- if eq ($restore.from | default "") "-" }}
+          # `kubectl attach` sends the backup.
+          stdin: true
+          stdinOnce: true
+          {{- else if and $restore.from $backup.existingSecret }}
           envFrom:
             - secretRef: {name: {{ $backup.existingSecret }}}
           {{- end }}
