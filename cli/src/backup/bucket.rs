@@ -2,7 +2,7 @@
 
 use super::location::{BucketUrl, StorageProvider};
 use super::{credentials, env_config, retention};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use futures::TryStreamExt;
 use hyper::body::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -43,7 +43,7 @@ fn open(bucket: &BucketUrl, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
     let _ = web_client_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
-        StorageProvider::Aws => open_s3(env_config::aws(), &bucket.name),
+        StorageProvider::Aws => open_s3(check_scheme(env_config::aws())?, &bucket.name),
         StorageProvider::Google => env_config::google()?
             .with_bucket_name(&bucket.name)
             .with_config(GoogleConfigKey::Client(timeout), REQUEST_TIMEOUT)
@@ -57,6 +57,17 @@ fn open(bucket: &BucketUrl, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
             .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
     };
     opened.with_context(|| format!("cannot use the bucket {}", bucket.name))
+}
+
+/// `object_store` refuses each request to a plaintext endpoint, but does not name the variable that allows it.
+fn check_scheme(builder: AmazonS3Builder) -> Result<AmazonS3Builder> {
+    let setting = |key| builder.get_config_value(&key).unwrap_or_default();
+    let is_plaintext = setting(AmazonS3ConfigKey::Endpoint).starts_with("http://");
+    ensure!(
+        !is_plaintext || setting(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp)) != "false",
+        "the bucket's endpoint has no TLS: use https://, or set AWS_ALLOW_HTTP=true to send the backup in plaintext"
+    );
+    Ok(builder)
 }
 
 fn open_s3(builder: AmazonS3Builder, bucket: &str) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
@@ -290,5 +301,14 @@ mod tests {
         assert_eq!(folder.names().await.unwrap(), names[1..3]);
         let one = BucketFolder { path: format!("a/b/{}", names[1]), ..folder };
         assert_eq!(read(&one).await, contents[1]);
+    }
+
+    #[test]
+    fn a_plaintext_endpoint_needs_its_variable() {
+        let endpoint = |url| AmazonS3Builder::new().with_endpoint(url);
+        let error = check_scheme(endpoint("http://127.0.0.1:1")).unwrap_err();
+        assert!(error.to_string().contains("AWS_ALLOW_HTTP=true"), "{error}");
+        assert!(check_scheme(endpoint("http://127.0.0.1:1").with_allow_http(true)).is_ok());
+        assert!(check_scheme(endpoint("https://127.0.0.1:1")).is_ok());
     }
 }
