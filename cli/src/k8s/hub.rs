@@ -106,7 +106,7 @@ impl HubCluster {
     /// Runs `sealane` in a server's pod with this input, and returns its output. Waits for servers that are still starting.
     pub(crate) async fn sealane(&self, args: &[String], input: &[u8]) -> Result<String> {
         let mut all = KUBECTL_EXEC_ARGS.to_vec();
-        all.push("--stdin");
+        all.extend((!input.is_empty()).then_some("--stdin"));
         all.extend(SEALANE_COMMAND_ARGS);
         all.extend(args.iter().map(String::as_str));
         let started = Instant::now();

@@ -2,13 +2,14 @@
 //!
 //! Invariant: secrets go through standard input, never into arguments, which every local user can read.
 
+mod prompts;
 mod stderr_filter;
 
 use crate::transcode::command_with_kubeconfig;
 use anyhow::{Context, Result, anyhow};
 use serde_json::Value;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
@@ -177,23 +178,29 @@ impl ExternalProgram {
     }
 }
 
+/// A credential plugin can ask the user to sign in. So a program without input inherits the terminal, and its prompt is shown.
 async fn run(program: ExternalProgram, command: Command, input: &[u8]) -> Result<String> {
     let name = program.name;
     let mut command = tokio::process::Command::from(command);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let stdin = if input.is_empty() && io::stdin().is_terminal() { Stdio::inherit() } else { Stdio::piped() };
+    command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| program.spawn_error(error))?;
-    let mut stdin = child.stdin.take().context("it has no standard input")?;
+    let stdin = child.stdin.take();
     let write = async move {
         // Ignore a write error on standard input: a program that stops reading either reports why, or needs no more input.
-        let _ = stdin.write_all(input).await;
-        drop(stdin);
+        if let Some(mut stdin) = stdin {
+            let _ = stdin.write_all(input).await;
+        }
     };
-    let ended = timeout(COMMAND_TIMEOUT, async move { tokio::join!(write, child.wait_with_output()) }).await;
-    let ((), output) =
+    let terminal = (io::stdin().is_terminal() || io::stderr().is_terminal()).then(io::stderr);
+    let stderr = prompts::collect_stderr(child.stderr.take().context("it has no standard error")?, terminal);
+    let ended =
+        timeout(COMMAND_TIMEOUT, async move { tokio::join!(write, stderr, child.wait_with_output()) }).await;
+    let ((), stderr, output) =
         ended.with_context(|| format!("{name} did not exit within {} s", COMMAND_TIMEOUT.as_secs()))?;
     let output = output.with_context(|| format!("cannot read the output of {name}"))?;
     if !output.status.success() {
-        let text = stderr_summary(&output.stderr);
+        let text = stderr_summary(&stderr);
         return Err(ProgramFailure { program: name, code: output.status.code(), stderr: text }.into());
     }
     String::from_utf8(output.stdout).with_context(|| format!("the output of {name} is not UTF-8"))
