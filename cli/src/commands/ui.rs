@@ -99,9 +99,11 @@ pub async fn run_via_port_forward(hub: &HubCluster, args: UiArgs, format: Output
     let out = directory.path().join("context");
     let who = UserIdentityArgs { name: "ui".parse()?, ttl: READER_CERT_TTL };
     create::write(ServerAccess::Kubernetes(hub), UserRole::Reader, &who, &out).await?;
+    let context = AdminContext::load(&out)?.without_proxy();
+    // The key stays only in memory, so that a signal cannot leave it on the disk.
+    drop(directory);
     let tunnel = PortForward::open(hub).await?;
     let status = tunnel.address();
-    let context = AdminContext::load(&out)?.without_proxy();
     let client = StatusClient::new(context).at(ServerAddress { grpc: status.clone(), status });
     tokio::select! {
         ended = run(client, args, format) => ended,
