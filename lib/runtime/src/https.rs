@@ -26,6 +26,9 @@ use tokio_rustls::client::TlsStream;
 /// The `User-Agent` header of this client since version 0.3.
 pub const USER_AGENT: &str = "sealane";
 
+/// In a process that was suspended, a chunk's timeout expires before the connection's task has read what arrived meanwhile.
+const RESUME_GRACE_PERIOD: Duration = Duration::from_millis(250);
+
 /// An HTTPS client. Its TLS configuration must offer HTTP/1.1 or no ALPN.
 #[derive(Debug, Clone)]
 pub struct HttpsClient {
@@ -268,7 +271,10 @@ impl StreamingBody {
     /// Fails if the connection closes early or a chunk times out.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, HttpsError> {
         loop {
-            let frame = timeout(self.chunk_timeout, self.body.frame()).await;
+            let frame = match timeout(self.chunk_timeout, self.body.frame()).await {
+                Err(_) => timeout(RESUME_GRACE_PERIOD, self.body.frame()).await,
+                frame => frame,
+            };
             match frame.map_err(|_| HttpsError::ResponseTimeout(self.chunk_timeout))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(failed(&error)),
@@ -389,5 +395,24 @@ mod tests {
         let url = format!("https://{}", closed.local_addr().unwrap());
         let away = client.get(&url).await.unwrap_err().to_string();
         assert!(away.starts_with("connection refused"), "{away}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_survives_a_suspended_process_but_not_a_silent_server() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let (stream, mut server) = tokio::io::duplex(1024);
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
+        let task = ConnectionTask(tokio::spawn(connection));
+        let response = sender.send_request(Request::new(Full::default()));
+        server.read_u8().await.unwrap();
+        server.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n").await.unwrap();
+        let (body, chunk_timeout) = (response.await.unwrap().into_body(), Duration::from_secs(10));
+        let mut streaming = StreamingBody { body, chunk_timeout, _sender: sender, _task: task };
+        let resume = async {
+            tokio::time::advance(chunk_timeout * 6).await;
+            server.write_all(b"a").await.unwrap();
+        };
+        assert_eq!(tokio::join!(streaming.next_chunk(), resume).0, Ok(Some(Bytes::from("a"))));
+        assert_eq!(streaming.next_chunk().await, Err(HttpsError::ResponseTimeout(chunk_timeout)));
     }
 }
