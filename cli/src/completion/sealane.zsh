@@ -6,6 +6,7 @@ _sealane() {
     local line
     said=("${(@f)$(${~words[1]} __complete -- "${(@)words[2,CURRENT]}" 2>/dev/null)}")
     if [[ ${said[1]} == :path ]]; then
+        compset -P 1 '--*='
         _files
         return
     fi
@@ -18,5 +19,6 @@ _sealane() {
 if [[ ${funcstack[1]} == _sealane ]]; then
     _sealane "$@"
 else
+    (( $+functions[compdef] )) || { autoload -Uz compinit && compinit }
     compdef _sealane sealane
 fi
