@@ -96,7 +96,9 @@ impl SummaryService {
         let (local, remote) = tokio::join!(self.ask_local_replicas(cluster, ask), remote);
         let parts: Vec<QueryResponsePart> = local.into_iter().chain(remote.into_iter().flatten()).collect();
         if parts.is_empty() {
-            return vec![Err("its agent is not connected, or is too old to answer".to_owned())];
+            return vec![Err(
+                "its agent is not connected to a server that responds, or is too old to answer".to_owned(),
+            )];
         }
         parts.into_iter().map(content).collect()
     }
