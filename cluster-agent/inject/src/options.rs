@@ -20,6 +20,7 @@ const CAPTURE_MODE_ANNOTATION: &str = "sealane.dev/capture";
 const OUTBOUND_ANNOTATION: &str = "sealane.dev/outbound";
 const PROXY_REQUESTS_ANNOTATION: &str = "sealane.dev/proxy-requests";
 const PROXY_LIMITS_ANNOTATION: &str = "sealane.dev/proxy-limits";
+const PROXY_LOG_LEVEL_ANNOTATION: &str = "sealane.dev/proxy-log-level";
 const PROXY_STATE_ANNOTATION: &str = "sealane.dev/proxy-state";
 
 /// The labels and annotations of a namespace.
@@ -80,6 +81,8 @@ pub(super) struct InjectOptions {
     pub(super) proxy_limits: Vec<(&'static str, u32)>,
     pub(super) resources: SidecarResources,
     pub(super) state: StateStorage,
+    /// The sidecar's `--log`, unless it is the default.
+    pub(super) log_filter: Option<&'static str>,
     pub(super) uid: ProxyUid,
     /// What a meshed pod's EgressPolicies need.
     pub(super) egress: Option<EgressCapturePlan>,
@@ -139,10 +142,22 @@ impl InjectOptions {
             resources: defaults
                 .with_overrides(amounts(PROXY_REQUESTS_ANNOTATION)?, amounts(PROXY_LIMITS_ANNOTATION)?)?,
             state,
+            log_filter: log_filter(annotation(PROXY_LOG_LEVEL_ANNOTATION))?,
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
             egress: None,
             workload_api_volume: workload_api_volume(pod)?,
         }))
+    }
+}
+
+/// The log filter for a level. `debug` omits the libraries, which would log every HTTP/2 frame and TLS message.
+fn log_filter(level: &str) -> Result<Option<&'static str>, String> {
+    match level {
+        "error" => Ok(Some("error")),
+        "warn" => Ok(Some("warn")),
+        "" | "info" => Ok(None),
+        "debug" => Ok(Some("info,sealane=debug")),
+        other => Err(format!("{PROXY_LOG_LEVEL_ANNOTATION}: {other:?} is not error, warn, info or debug")),
     }
 }
 
@@ -409,6 +424,7 @@ mod tests {
             (annotated("sealane.dev/http-max-streams", "0"), "sealane.dev/http-max-streams: \"0\" is not"),
             (annotated(EXCLUDE_CIDRS_ANNOTATION, "10.0.0.1"), "is not an address range"),
             (annotated(PROXY_REQUESTS_ANNOTATION, "cpu=x"), "is not an amount"),
+            (annotated(PROXY_LOG_LEVEL_ANNOTATION, "verbose"), "is not error, warn, info or debug"),
             (annotated(PROXY_STATE_ANNOTATION, "off"), "is neither volume nor none"),
             (json!({"spec": {"containers": [{"ports": [{"containerPort": 15001}]}]}}), "port 15001"),
         ];
@@ -419,6 +435,23 @@ mod tests {
         let searches = json!({"searches": ["cluster.local"]});
         let pod = json!({"spec": {"dnsPolicy": "None", "dnsConfig": searches, "serviceAccountName": "web"}});
         assert!(read(&pod, &namespace).unwrap().is_some());
+    }
+
+    #[test]
+    fn log_level_becomes_the_filter_of_the_sidecar() {
+        let pod = json!({"metadata": {"labels": {"sealane.dev/mesh": "sidecar"}}, "spec": {"containers": [{"name": "app"}]}});
+        for (level, expected) in
+            [("info", None), ("warn", Some("warn")), ("debug", Some("info,sealane=debug"))]
+        {
+            let annotations = [(PROXY_LOG_LEVEL_ANNOTATION.to_owned(), level.to_owned())].into();
+            let namespace = NamespaceMetadata { annotations, ..NamespaceMetadata::default() };
+            let options = InjectOptions::of(&pod, &namespace, &SidecarResources::default()).unwrap().unwrap();
+            let settings = crate::plan::tests::settings("east");
+            let changes =
+                json!(patch::inject(&pod, &options, (patch::CapturePlan::Explicit, None), &settings))
+                    .to_string();
+            assert_eq!(changes.split('"').find_map(|word| word.strip_prefix("--log=")), expected);
+        }
     }
 
     #[test]

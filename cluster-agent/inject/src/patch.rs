@@ -249,6 +249,7 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
     }
     args.extend(options.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
     args.extend(proxy_flags(&options.identity_header_ports, &options.proxy_limits));
+    args.extend(options.log_filter.map(|filter| format!("--log={filter}")));
     if let Some(volume) = &options.workload_api_volume {
         args.push(format!("--workload-api={WORKLOAD_API_MOUNT}/socket"));
         mounts.push(json!({"name": volume, "mountPath": WORKLOAD_API_MOUNT}));

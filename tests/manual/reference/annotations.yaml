@@ -87,6 +87,11 @@ sections:
         objects: Namespace, Pod
         values: such as `memory=512Mi`
         description: The sidecar's resource limits. The chart's default request stays, or drops to the limit if that is lower.
+      - name: proxy-log-level
+        kind: annotation
+        objects: Namespace, Pod
+        values: "`error`, `warn`, `info` (default) or `debug`"
+        description: The sidecar's [log level](../troubleshoot/first-steps.md#change-the-log-level).
       - name: proxy-state
         kind: annotation
         objects: Namespace, Pod
