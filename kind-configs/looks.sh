@@ -17,7 +17,7 @@ addresses() {
 # stands CLUSTER STANDING: whether the federation's servers say this of it.
 stands() {
   local said
-  said="$(sealane --federation-context "$hub" clusters "$1" | awk '$1 == "standing" {print $2}')" || return
+  said="$(sealane --federation-context "$hub" clusters "$1" --output json | awk -F '"' '$2 == "standing" && !seen++ {print $4}')" || return
   echo "$1 is $said"
   [[ "$said" == "$2" ]]
 }
