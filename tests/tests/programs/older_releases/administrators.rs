@@ -69,7 +69,7 @@ async fn check_operator(lab: &LocalLab, mut federation: LocalFederation) -> Resu
     downgraded.start(0).await?;
     downgraded.leader().await?;
     for line in ["clusters", "token create --cluster=east"] {
-        expect(lab, &format!("--credentials=LAB/olga {line}"), 4, "an administrator or a reader").await?;
+        expect(lab, &format!("--credentials=LAB/olga {line}"), 5, "does not accept its identity").await?;
     }
     Ok(())
 }
