@@ -437,34 +437,30 @@ mod tests {
         assert!(read(&pod, &namespace).unwrap().is_some());
     }
 
+    /// The JSON patch that injects a sidecar into a pod whose namespace has this annotation.
+    fn patch_with_annotation(name: &str, value: &str) -> String {
+        let pod = json!({"metadata": {"labels": {"sealane.dev/mesh": "sidecar"}}, "spec": {"containers": [{"name": "app"}]}});
+        let annotations = [(name.to_owned(), value.to_owned())].into();
+        let namespace = NamespaceMetadata { annotations, ..NamespaceMetadata::default() };
+        let options = InjectOptions::of(&pod, &namespace, &SidecarResources::default()).unwrap().unwrap();
+        let settings = crate::plan::tests::settings("east");
+        json!(patch::inject(&pod, &options, (patch::CapturePlan::Explicit, None), &settings)).to_string()
+    }
+
     #[test]
     fn log_level_becomes_the_filter_of_the_sidecar() {
-        let pod = json!({"metadata": {"labels": {"sealane.dev/mesh": "sidecar"}}, "spec": {"containers": [{"name": "app"}]}});
         for (level, expected) in
             [("info", None), ("warn", Some("warn")), ("debug", Some("info,sealane=debug"))]
         {
-            let annotations = [(PROXY_LOG_LEVEL_ANNOTATION.to_owned(), level.to_owned())].into();
-            let namespace = NamespaceMetadata { annotations, ..NamespaceMetadata::default() };
-            let options = InjectOptions::of(&pod, &namespace, &SidecarResources::default()).unwrap().unwrap();
-            let settings = crate::plan::tests::settings("east");
-            let changes =
-                json!(patch::inject(&pod, &options, (patch::CapturePlan::Explicit, None), &settings))
-                    .to_string();
+            let changes = patch_with_annotation(PROXY_LOG_LEVEL_ANNOTATION, level);
             assert_eq!(changes.split('"').find_map(|word| word.strip_prefix("--log=")), expected);
         }
     }
 
     #[test]
     fn sidecar_without_state_has_no_empty_dir() {
-        let pod = json!({"metadata": {"labels": {"sealane.dev/mesh": "sidecar"}}, "spec": {"containers": [{"name": "app"}]}});
         for (value, has_state) in [("volume", true), ("none", false)] {
-            let annotations = [(PROXY_STATE_ANNOTATION.to_owned(), value.to_owned())].into();
-            let namespace = NamespaceMetadata { annotations, ..NamespaceMetadata::default() };
-            let options = InjectOptions::of(&pod, &namespace, &SidecarResources::default()).unwrap().unwrap();
-            let settings = crate::plan::tests::settings("east");
-            let changes =
-                json!(patch::inject(&pod, &options, (patch::CapturePlan::Explicit, None), &settings))
-                    .to_string();
+            let changes = patch_with_annotation(PROXY_STATE_ANNOTATION, value);
             assert_eq!(
                 ["emptyDir", "--dir=", patch::STATE_VOLUME].map(|part| changes.contains(part)),
                 [has_state; 3]
