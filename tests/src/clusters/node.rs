@@ -13,7 +13,9 @@ use crate::kubernetes::pki::{CertificateSubject, ClusterPki, MASTERS, NODES};
 use crate::tools;
 use anyhow::{Context, Result};
 use daemon::NodeDaemon;
+use http::Method;
 use sealane_demo::harness::wait::until;
+use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -174,19 +176,35 @@ impl<'a> StartingNode<'a> {
 
     /// Starts the kubelet and kube-proxy.
     pub(super) async fn start_kubelet_and_proxy(&mut self) -> Result<()> {
-        let (region, zone) = (self.plan.region(), self.plan.zone());
         let args = vec![
             format!("--config={}", self.state.join("kubelet.json").display()),
             format!("--kubeconfig={}", self.kubeconfig("kubelet").display()),
             format!("--hostname-override={}", self.plan.name()),
             format!("--node-ip={}", self.plan.addresses().join(",")),
-            format!(
-                "--node-labels=topology.kubernetes.io/region={region},topology.kubernetes.io/zone={zone}"
-            ),
         ];
         self.daemon(&tools::KUBELET, args).await?;
         let args = vec![format!("--config={}", self.state.join("kube-proxy.json").display())];
         self.daemon(&tools::KUBE_PROXY, args).await
+    }
+
+    /// Labels the Node with its region and zone, once kube-proxy has started.
+    ///
+    /// A starting kube-proxy can miss a zone label that the Node has already: its informer may deliver the Node before the handler
+    /// is registered. It then ignores all zone hints until the label changes. Its event `Starting` follows that registration.
+    pub(super) async fn label_with_locality(&mut self, api: &ApiClient) -> Result<()> {
+        let name = self.plan.name();
+        let selector = format!("reportingComponent=kube-proxy,reason=Starting,involvedObject.name={name}");
+        self.wait_until(&format!("kube-proxy of {name} has started"), async || {
+            let events = api.poll(&format!("/api/v1/events?fieldSelector={selector}")).await?;
+            let events: Value = serde_json::from_str(&events.context("no list of events")?)?;
+            Ok(events["items"].get(0).map(drop))
+        })
+        .await?;
+        let patch = json!({"metadata": {"labels": {
+            "topology.kubernetes.io/region": self.plan.region(),
+            "topology.kubernetes.io/zone": self.plan.zone(),
+        }}});
+        api.request(Method::PATCH, &format!("/api/v1/nodes/{name}"), Some(&patch)).await.map(drop)
     }
 
     /// Waits for a condition. Fails early if a daemon exits.

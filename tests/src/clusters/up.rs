@@ -109,6 +109,7 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
             Ok((condition_field(&serde_json::from_str(&node)?, "Ready", "status") == "True").then_some(()))
         })
         .await?;
+        node.label_with_locality(&api).await?;
         say(&format!("the node {name} is ready"));
     }
     let coredns = format!("{}/coredns", ObjectKind::Deployment.path("kube-system"));
