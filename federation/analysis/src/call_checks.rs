@@ -10,7 +10,8 @@ use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_federation_observed::{
-    CheckedCalls, ExpectedCalls, FederationCalls, MovedCalls, PolicyDrafts, expected_calls, mark_truncated,
+    CheckedCalls, DeniedCallers, ExpectedCalls, FederationCalls, MovedCalls, PolicyDrafts, expected_calls,
+    mark_truncated,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,7 +185,10 @@ impl PolicyPreview {
 }
 
 /// The calls that a drain moves and that their destinations refuse, and warnings about what was not checked.
+///
+/// `checked` also has the verdicts of the drained cluster. If it did not answer, it is taken to admit all callers.
 pub fn refusals_after_move(
+    drained: &ClusterName,
     destinations: &BTreeMap<ClusterName, MovedCalls>,
     coverage: &CallCoverage,
     checked: CallVerdicts,
@@ -199,16 +203,18 @@ pub fn refusals_after_move(
             .incomplete
             .then(|| "some observed callers were dropped at a limit, and not checked".to_owned()),
     );
+    let already_denied = checked.get(drained).and_then(|own| own.as_ref().ok()).map(DeniedCallers::of);
+    let already_denied = already_denied.unwrap_or_default();
     for (cluster, checked) in checked {
         match (checked, destinations.get(&cluster)) {
             (Ok(checked), Some(moved)) => {
-                refusals.extend(moved.refusals(&checked, cluster.as_str(), now));
+                refusals.extend(moved.refusals((cluster.as_str(), &checked), &already_denied, now));
                 let is_partial = checked.verdicts.incomplete;
                 warnings
                     .extend(is_partial.then(|| format!("{cluster} may refuse more callers than are listed")));
             }
-            (Ok(_), None) => {}
-            (Err(why), _) => {
+            (_, None) => {}
+            (Err(why), Some(_)) => {
                 warnings.push(format!("the AccessPolicies of {cluster} were not checked: {why}"))
             }
         }

@@ -1,5 +1,6 @@
 //! Merges the agents' answers about a drain: its preview, and the traffic that remains.
 
+use crate::failover::DeniedCallers;
 use crate::preview::CheckedCalls;
 use sealane_api::drain_effects::{
     ClusterDrainEffects, ClusterDrainTraffic, DrainPreview, MovedService, RemainingTraffic, StayReason,
@@ -143,10 +144,18 @@ impl MovedCalls {
         services.filter_map(|service| Some(service.split_once('/')?.0)).collect()
     }
 
-    /// The moved calls that `cluster` would refuse, whether or not it has served their callers before.
+    /// The moved calls that `cluster` would refuse, whether or not it has served their callers before. It omits those that the drained
+    /// cluster denies too, because the drain changes nothing for them.
     #[must_use]
-    pub fn refusals(&self, checked: &CheckedCalls, cluster: &str, now: Millis) -> Vec<RefusedCall> {
-        checked.refusals_where(cluster, now, |entry, call| self.contains(entry, call))
+    pub fn refusals(
+        &self,
+        (cluster, checked): (&str, &CheckedCalls),
+        already_denied: &DeniedCallers,
+        now: Millis,
+    ) -> Vec<RefusedCall> {
+        checked.refusals_where(cluster, now, |entry, call| {
+            self.contains(entry, call) && !already_denied.contains(entry, call)
+        })
     }
 
     fn contains(&self, entry: &WorkloadCalls, call: &SeenCall) -> bool {
@@ -212,7 +221,7 @@ mod tests {
     use super::*;
     use sealane_api::access::AccessVerdict;
     use sealane_api::observed_calls::{
-        CallVerdict, CallVerdicts, Failover, MtlsCaller, Workload, WorkloadKind,
+        CallVerdict, CallVerdicts, Failover, MtlsCaller, ServedPort, Workload, WorkloadKind,
     };
     use sealane_core::model::drain::DrainSpec;
 
@@ -257,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_counts_if_the_caller_moves_even_if_the_destination_has_served_it() {
+    fn a_refusal_counts_if_the_caller_moves_and_the_drained_cluster_admits_it() {
         let moved = vec![(["north".to_owned()].into(), vec!["shop/cart".to_owned()])];
         let effects = ClusterDrainEffects { moved, ..ClusterDrainEffects::default() };
         let destinations = answers(vec![("east", vec![effects])]).destinations();
@@ -286,16 +295,25 @@ mod tests {
             workload: Workload { namespace, name, kind: WorkloadKind::Pods, labels: BTreeMap::new() },
             is_present: true,
             is_meshed: true,
-            ports: BTreeSet::new(),
+            ports: [ServedPort { service: "shop/cart".to_owned(), port: 80, app_port: 8080 }].into(),
             enforced_policies: Vec::new(),
             calls,
         };
         let verdicts = CallVerdicts { refused, ..CallVerdicts::default() };
         let checked = CheckedCalls { workloads: vec![cart], verdicts };
         let north: ClusterName = "north".parse().unwrap();
-        let refusals = destinations[&north].refusals(&checked, "north", Millis(0));
-        let callers = Vec::from_iter(refusals.iter().map(|it| it.caller.as_str()));
-        assert_eq!(callers, ["east/billing/predicted", "east/billing/served"]);
+        let refused = |already_denied: DeniedCallers| {
+            let refusals = destinations[&north].refusals(("north", &checked), &already_denied, Millis(0));
+            Vec::from_iter(refusals.into_iter().map(|it| it.caller))
+        };
+        assert_eq!(refused(DeniedCallers::default()), ["east/billing/predicted", "east/billing/served"]);
+
+        // The drained cluster denies `predicted`, at first in its only workload.
+        let verdicts = CallVerdicts { refused: vec![denied(0)], ..CallVerdicts::default() };
+        let mut drained = CheckedCalls { workloads: checked.workloads.clone(), verdicts };
+        assert_eq!(refused(DeniedCallers::of(&drained)), ["east/billing/served"]);
+        drained.workloads.extend(checked.workloads.clone());
+        assert_eq!(refused(DeniedCallers::of(&drained)).len(), 2);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use sealane_diagnostics::problem::RefusedFailover;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A caller of a Service port. Unlike the pod's port, that is the same in all clusters.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ServiceCaller {
     service: ServiceKey,
     port: u16,
@@ -31,6 +31,33 @@ fn denied(checked: &CheckedCalls) -> BTreeMap<ServiceCaller, &str> {
     denied
         .filter_map(|(entry, call, it)| Some((ServiceCaller::of(entry, call)?, it.reason.as_str())))
         .collect()
+}
+
+/// The callers that every workload behind a Service port of one cluster denies.
+#[derive(Debug, Default)]
+pub struct DeniedCallers(BTreeSet<ServiceCaller>);
+
+impl DeniedCallers {
+    /// Reads them from the cluster's verdicts.
+    #[must_use]
+    pub fn of(checked: &CheckedCalls) -> Self {
+        let denials = checked.verdicts.refused.iter().filter(|it| it.verdict == AccessVerdict::Denied);
+        let denials = BTreeSet::from_iter(denials.map(|it| (it.workload, it.call)));
+        let mut is_denied = BTreeMap::new();
+        for (workload, entry) in checked.workloads.iter().enumerate().filter(|(_, entry)| entry.is_present) {
+            for (index, call) in entry.calls.iter().enumerate() {
+                if let Some(caller) = ServiceCaller::of(entry, call) {
+                    *is_denied.entry(caller).or_insert(true) &= denials.contains(&(workload, index));
+                }
+            }
+        }
+        DeniedCallers(is_denied.into_iter().filter_map(|(caller, denied)| denied.then_some(caller)).collect())
+    }
+
+    /// Whether this is the caller and the Service port of a call in any cluster.
+    pub(crate) fn contains(&self, entry: &WorkloadCalls, call: &SeenCall) -> bool {
+        ServiceCaller::of(entry, call).is_some_and(|caller| self.0.contains(&caller))
+    }
 }
 
 /// One entry for each service and exporter that refuses a caller whom another exporter admits.

@@ -4,7 +4,7 @@
 //! - `expected`: predicts the calls of a cluster, including those after a failover.
 //! - `suggestion`, `rules`: the policies of `sealane access suggest`.
 //! - `preview`: the refusals that `sealane what-if` lists.
-//! - `failover`: the input of the problem `failover-refused`.
+//! - `failover`: compares the callers that exporters deny, for the problem `failover-refused` and for drains.
 //! - `drain`: the preview of a drain, and the traffic that remains.
 //! - `names`, `time`: selectors, names and times as text.
 //!
@@ -24,7 +24,7 @@ mod time;
 
 pub use drain::{DrainAnswers, MovedCalls, drain_importers};
 pub use expected::{ExpectedCalls, expected_calls};
-pub use failover::refused_failovers;
+pub use failover::{DeniedCallers, refused_failovers};
 pub use federation_calls::{FederationCalls, mark_truncated};
 pub use preview::CheckedCalls;
 pub use suggestion::PolicyDrafts;

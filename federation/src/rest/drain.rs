@@ -68,7 +68,7 @@ pub(super) async fn preview(
     let (state, name) = (state.clone(), drained.name.clone());
     let (mut preview, destinations) =
         blocking(move || (answers.preview(&state, &name, keep_percent), answers.destinations())).await?;
-    let (refusals, mut warnings) = refused_after_move(serving, destinations).await?;
+    let (refusals, mut warnings) = refused_after_move(serving, &drained.name, destinations).await?;
     preview.refusals = refusals;
     if !serving.supports(DRAINS_VERSION) {
         warnings.push("no cluster can be drained before `sealane server raise-version`".to_owned());

@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use sealane_demo::harness::{TrafficGenerator, http, wait};
 use sealane_lab::WAIT_TIMEOUT;
 use sealane_lab::fixtures::http_mesh::wait_for_status;
+use sealane_lab::fixtures::route_commands::run;
 use std::net::SocketAddr;
 
 const DENY_GUESTS: &str = "apiVersion: sealane.dev/v1alpha1
@@ -24,12 +25,24 @@ async fn check_refused(address: SocketAddr) -> Result<()> {
     Ok(())
 }
 
+/// Waits until the preview of a drain of north lists the guest as refused, or does not.
+async fn wait_for_drain_preview(world: &ThreeClusters, lists_guest: bool) -> Result<()> {
+    wait::until_ok(&format!("the preview lists the guest: {lists_guest}"), WAIT_TIMEOUT, async || {
+        let (exit, text) = run(&world.lab, &world.federation, "cluster drain north --dry-run").await?;
+        let expected = (if lists_guest { 7 } else { 0 }, lists_guest);
+        ensure!((exit, text.contains("east/shop/guest")) == expected, "exit code {exit}:\n{text}");
+        Ok(())
+    })
+    .await
+}
+
 /// West requires its deny rule for `orders`. North's copy is missing at first, arrives, and is deleted.
 pub(super) async fn required_policy_cannot_be_bypassed(world: &mut ThreeClusters) -> Result<()> {
     let guest = start_other_caller(&world.lab, &mut world.east, ("shop", "guest"), "orders").await?;
     wait_for_status(guest, "/", 200).await?;
     let ThreeClusters { east, west, north, .. } = &*world;
     west.apply("no-guests", DENY_GUESTS)?;
+    wait_for_drain_preview(world, true).await?;
     annotate_export(west, "orders", "sealane.dev/require-policy: no-guests")?;
     let wait_until_omitted = async || {
         wait_for_candidates(east, "orders", &["west"]).await?;
@@ -44,6 +57,7 @@ pub(super) async fn required_policy_cannot_be_bypassed(world: &mut ThreeClusters
     wait_for_candidates(east, "orders", &["north", "west"]).await?;
     wait_until_served_by(north, "orders", "north").await?;
     check_refused(guest).await?;
+    wait_for_drain_preview(world, false).await?;
 
     north.remove("no-guests")?;
     wait_until_omitted().await?;
