@@ -110,6 +110,8 @@ pub struct CauseFilter<'a> {
     is_of_traffic: bool,
     /// Whether every cause but a drain takes effect at once, as for the balancers' choice and for probes.
     is_immediate: bool,
+    /// Whether the policies of the subject's cluster refuse or fail calls. Those of other clusters are then no cause.
+    is_of_enforcement: bool,
     /// The subject as `namespace/name`, if it is a service.
     service: Option<String>,
     /// The services that it calls, if its pods fail or are slow.
@@ -138,6 +140,8 @@ impl<'a> CauseFilter<'a> {
             since: problem.since?,
             is_of_traffic,
             is_immediate,
+            is_of_enforcement: cluster.is_some()
+                && matches!(problem.code, Code::CallerNotAllowed | Code::AccessCheckUnavailable),
             service,
             dependencies,
             cluster,
@@ -189,6 +193,7 @@ impl<'a> CauseFilter<'a> {
             {
                 false
             }
+            Some(Area::Access) if self.is_of_enforcement && !is_in_cluster && !is_federated => false,
             Some(Area::Export | Area::Routing | Area::Access) => names_subject,
             // An EgressPolicy selects pods, which need not belong to a service.
             Some(Area::Egress) => names_subject || self.service.is_none(),
@@ -251,6 +256,21 @@ mod tests {
                 filter.accepts(kind.as_str(), (cluster, true), 900_000, |name| name == service)
             });
             assert_eq!(is_cause, expected, "{code} after {kind} of {service} in {cluster}");
+        }
+    }
+
+    #[test]
+    fn an_access_policy_refuses_only_where_it_applies() {
+        for (code, origin, expected) in [
+            (Code::CallerNotAllowed, ("east", false), true),
+            (Code::CallerNotAllowed, ("west", false), false),
+            (Code::CallerNotAllowed, ("west", true), true),
+            (Code::AccessDiffers, ("west", false), true),
+        ] {
+            let problem = problem(code);
+            let filter = CauseFilter::of(&problem, None).unwrap();
+            let is_cause = filter.accepts(Kind::AccessPolicyAdded.as_str(), origin, 990_000, |_| true);
+            assert_eq!(is_cause, expected, "{code} {origin:?}");
         }
     }
 

@@ -52,19 +52,23 @@ fn is_relayed_denial(error: &ProxyErrorCount) -> bool {
         && error.object.is_empty()
 }
 
+/// Whether a caller's report can be about the connections of a denial. An unknown cluster matches all.
+fn relays(relayed: &IndexedError<'_>, denial: &IndexedError<'_>) -> bool {
+    let edge = &denial.error.edge;
+    denial.error.is_denied_connection()
+        && edge.is_encrypted
+        && edge.peer_cluster.as_ref().is_none_or(|caller| caller == relayed.reporter)
+        && relayed.called_cluster().is_none_or(|called| called == denial.reporter)
+}
+
 pub(super) fn find<'a>(
     context: &DiagnosisContext<'_>,
     backend: &BackendRequests<'a>,
     calls: &mut FailureIndex<'_>,
 ) -> Vec<Finding<'a>> {
     // Both ends report a denied connection as a failed one too. Only this report names the policy.
-    let denying: BTreeSet<_> = backend
-        .errors
-        .iter()
-        .filter(|one| one.error.is_denied_connection())
-        .map(|one| one.reporter)
-        .collect();
-    for &cluster in &denying {
+    let denials = Vec::from_iter(backend.errors.iter().filter(|one| one.error.is_denied_connection()));
+    for cluster in BTreeSet::from_iter(denials.iter().map(|one| one.reporter)) {
         calls.take_caused(backend.service, cluster, |call| {
             call.reporter == cluster && call.failure.reason == CallFailureReason::NotAllowed
         });
@@ -76,7 +80,7 @@ pub(super) fn find<'a>(
         let is_relayed = is_relayed_denial(one.error);
         let ends = is_relayed.then(|| one.error.edge.ends(one.reporter));
         let ungranted = ends.and_then(|ends| UngrantedNamespace::of_caller(context.facts.state, ends));
-        if is_relayed && ungranted.is_none() && !denying.is_empty() {
+        if is_relayed && ungranted.is_none() && denials.iter().any(|denial| relays(one, denial)) {
             relayed.push(one);
         } else {
             let key = (one.error.cause, &one.error.object, AccessReason::of(one.error), ungranted);
@@ -88,16 +92,25 @@ pub(super) fn find<'a>(
         errors.sort_by_key(|one| Reverse((one.is_ongoing, one.error.count)));
         let Some(&example) = errors.first() else { continue };
         // One request may try several connections, so the callers' count is the better one.
-        let is_counted_by_callers =
-            !relayed.is_empty() && errors.iter().any(|one| one.error.is_denied_connection());
-        let counted = if is_counted_by_callers { &relayed } else { &errors };
+        let of_callers = relayed.iter().filter(|one| errors.iter().any(|denial| relays(one, denial)));
+        let of_callers = Vec::from_iter(of_callers.copied());
+        let counts_connections = of_callers.is_empty() && example.error.is_denied_connection();
+        let counted = if of_callers.is_empty() { &errors } else { &of_callers };
         let count = sum(counted.iter().map(|one| one.error.count));
         let recent_count = sum(counted.iter().map(|one| one.recent_count));
         let is_ongoing = example.is_ongoing || counted.iter().any(|one| one.is_ongoing);
-        findings.extend(
-            ErrorGroup { backend, errors: &errors, example, count, recent_count, is_ongoing, ungranted }
-                .finding(context),
-        );
+        let errors = &errors;
+        let group = ErrorGroup {
+            backend,
+            errors,
+            example,
+            count,
+            recent_count,
+            counts_connections,
+            is_ongoing,
+            ungranted,
+        };
+        findings.extend(group.finding(context));
     }
     findings
 }
@@ -120,6 +133,8 @@ struct ErrorGroup<'a, 'b> {
     example: &'b IndexedError<'a>,
     count: u64,
     recent_count: u64,
+    /// Whether the counts are of connections that carried no counted request.
+    counts_connections: bool,
     /// Whether the errors in `count` continue.
     is_ongoing: bool,
     /// The callers' namespace, if an identity grant is the cause.
@@ -140,7 +155,7 @@ impl<'a> ErrorGroup<'a, '_> {
             }
             None => (self.message(context, cluster), self.next_step()),
         };
-        let is_of_requests = self.is_ongoing && !self.counts_connections();
+        let is_of_requests = self.is_ongoing && !self.counts_connections;
         let share = ErrorShare::since_start(&self.backend.total, is_of_requests, |window, counts| {
             (if window == Window::Recent { self.recent_count } else { count }, counts.requests)
         });
@@ -149,7 +164,7 @@ impl<'a> ErrorGroup<'a, '_> {
             severity: self.severity()?,
             subject: AffectedObject::Service(service.clone(), cluster.cloned()),
             since: None,
-            affects: match self.counts_connections() {
+            affects: match self.counts_connections {
                 true => format!("{service} refused {}", pluralize(count, "connection")),
                 false => format!("{} of {} requests to {service} {verb}", share.errors, share.all),
             },
@@ -201,11 +216,6 @@ impl<'a> ErrorGroup<'a, '_> {
         self.errors.iter().any(|one| one.called_cluster().is_some())
     }
 
-    /// Whether the count is of connections that carried no counted request.
-    fn counts_connections(&self) -> bool {
-        self.example.error.is_denied_connection() && self.backend.total.minute.refused == 0
-    }
-
     /// For a refusal, the share of its callers' requests from which it is a warning. `None` for a failure.
     fn refusal_warning_percent(&self) -> Option<u64> {
         match self.example.error.cause {
@@ -235,7 +245,7 @@ impl<'a> ErrorGroup<'a, '_> {
         let severity = match self.refusal_warning_percent() {
             None => error_rate_severity(count, all).or(outlier_severity(count, of_callers)),
             Some(_) if !is_frequent => None,
-            Some(_) if self.counts_connections() => Some(ProblemSeverity::Warning),
+            Some(_) if self.counts_connections => Some(ProblemSeverity::Warning),
             Some(_) if percent(count, all) >= REFUSAL_ERROR_PERCENT => Some(ProblemSeverity::Error),
             Some(limit) => (percent(count, of_callers) >= limit).then_some(ProblemSeverity::Warning),
         };

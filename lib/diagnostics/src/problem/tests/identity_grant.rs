@@ -82,7 +82,9 @@ fn ongoing_refusals_by_a_grant_are_not_counted_for_a_past_denial_by_a_policy() {
 #[test]
 fn denials_are_ongoing_while_the_callers_that_count_them_report_more() {
     let mut fixture = healthy();
-    deny_connections(&mut fixture).recently(relay_denials);
+    deny_connections(&mut fixture).summary("west").requests.proxy_errors[0].edge.peer_cluster =
+        Some(name("east"));
+    fixture.recently(relay_denials);
     let affects = fixture.only(Code::CallerNotAllowed).affects;
     assert!(affects.starts_with("200 of ") && affects.ends_with("in the last minute"), "{affects}");
 }

@@ -372,6 +372,20 @@ fn a_denied_connection_is_one_problem_that_counts_the_callers_requests() {
     fixture.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 30);
     assert_eq!(fixture.verdict(), "error caller-not-allowed cart");
     assert!(fixture.problems()[0].affects.starts_with("10 of 10 requests"));
+
+    // No caller's proxy reports a refused plaintext connection.
+    let errors = &mut fixture.summary("west").requests.proxy_errors;
+    let mut plaintext = errors[0].clone();
+    (plaintext.object, plaintext.count) = ("AccessPolicy shop/strict".to_owned(), 2);
+    (plaintext.edge.peer_cluster, plaintext.edge.is_encrypted) = (None, false);
+    errors.push(plaintext);
+    assert_eq!(
+        Vec::from_iter(fixture.problems().into_iter().map(|problem| problem.affects)),
+        [
+            "10 of 10 requests to shop/cart were refused in the last minute",
+            "shop/cart refused 2 connections in the last minute"
+        ]
+    );
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 impl ErrorGroup<'_, '_> {
     /// Names the requests and their callers, such as `POST /api/items of shop/client in east`.
     pub(super) fn requests(&self) -> String {
-        let unnamed = if self.counts_connections() { "connections" } else { "requests" };
+        let unnamed = if self.counts_connections { "connections" } else { "requests" };
         let mut callers: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for one in self.errors.iter().filter(|one| one.is_ongoing == self.example.is_ongoing) {
             let request = if one.error.request.is_empty() { unnamed } else { &one.error.request };
