@@ -7,6 +7,8 @@
 
 /// The placeholder for a field that one version lacks.
 const ABSENT: &str = "(none)";
+/// The defaults that the API server adds to each reference to a Service.
+const SERVICE_REFERENCE_DEFAULTS: [(&str, &str); 2] = [(".group", "\"\""), (".kind", "Service")];
 /// No field of a route or a policy is nested more deeply.
 const MAX_DEPTH: usize = 16;
 
@@ -90,6 +92,9 @@ fn parse(text: &str, depth: usize) -> Option<(Flow<'_>, &str)> {
             }
         }
         if let Some(after) = after.strip_prefix(if is_map { '}' } else { ']' }) {
+            if fields.iter().any(|(path, _)| path == ".name") {
+                fields.retain(|(path, value)| !SERVICE_REFERENCE_DEFAULTS.contains(&(path, value)));
+            }
             return Some((Flow::Fields(fields), after));
         }
         rest = after.strip_prefix(", ")?;
@@ -150,6 +155,19 @@ mod tests {
         assert_eq!(
             worded("removed", &describe_difference(Some(&slow), None)),
             "rules[0] had timeouts.request 2s"
+        );
+    }
+
+    #[test]
+    fn a_reference_omits_the_group_and_kind_of_a_service() {
+        let backends = json!([
+            {"group": "", "kind": "Service", "name": "a", "weight": 80},
+            {"group": "multicluster.x-k8s.io", "kind": "ServiceImport", "name": "b"},
+        ]);
+        assert_eq!(
+            worded("added", &describe_difference(None, Some(&json!({"rules": [{"backendRefs": backends}]})))),
+            "rules[0] has backendRefs[0].name a, backendRefs[0].weight 80, backendRefs[1].group multicluster.x-k8s.io, \
+             backendRefs[1].kind ServiceImport, backendRefs[1].name b"
         );
     }
 

@@ -116,7 +116,8 @@ fn failing_pods<'a>(
     let broken = broken.map(|one| format!("; a proxy reports: {}", quote_untrusted(&one.error.message)));
     let pods = failing.iter().map(|pod| {
         let (failures, finished) = pod.failures();
-        format!("{} ({failures} of {finished})", quote_untrusted(pod.name))
+        let period = if finished < pod.counts.minute.finished() { " since it began to fail" } else { "" };
+        format!("{} ({failures} of {finished}{period})", quote_untrusted(pod.name))
     });
     let is_ejected = requests.ejections.iter().any(|(_, ejection)| is_in_effect(context, ejection));
     let hidden = match of_callers {

@@ -168,7 +168,7 @@ fn a_dead_cluster_fails_all_requests_and_its_callers_use_another() {
     fixture.summary("west").requests.pods[0].onset =
         Some(FailureOnset { age_ms: 9_000, finished: 9, failures: 9 });
     let [cause, failover] = &fixture.problems()[..] else { panic!("{}", fixture.verdict()) };
-    let expected = "shop/cart in west fails all requests with status 500: shop/cart-1 (9 of 9); its callers in east use north";
+    let expected = "shop/cart in west fails all requests with status 500: shop/cart-1 (9 of 9 since it began to fail); its callers in east use north";
     assert_eq!(cause.message, expected);
     assert_eq!(
         failover.message,

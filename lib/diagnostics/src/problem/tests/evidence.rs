@@ -595,9 +595,15 @@ fn removed_and_new_pods_are_named_and_the_surge_of_a_rollout_is_no_baseline() {
         fixture.pass(15).cart(&[failed(40)]).only(Code::HighErrorRate).message
     };
     let [rollout, scaled_in] = [15, 900].map(&mut message_after);
-    assert!(rollout.ends_with("(40 of 40); pods there were replaced in the last 10 minutes"), "{rollout}");
     assert!(
-        scaled_in.ends_with("(40 of 40); it has 1 endpoint in west, and had 3 in the last hour"),
+        rollout
+            .ends_with("(40 of 40 since it began to fail); pods there were replaced in the last 10 minutes"),
+        "{rollout}"
+    );
+    assert!(
+        scaled_in.ends_with(
+            "(40 of 40 since it began to fail); it has 1 endpoint in west, and had 3 in the last hour"
+        ),
         "{scaled_in}"
     );
 }
