@@ -1,6 +1,7 @@
 //! The operator CLI: commands, installation, backups, and the controller that runs next to a server on Kubernetes.
 //!
 //! - `args`, `dispatch`, `completion`: the command line, and shell completion.
+//! - `allocator`: the program's global allocator.
 //! - `needs_linux`: on macOS, replaces the proxies and the demo with a message.
 //! - `commands`: the user commands, one per file.
 //! - `install`, `uninstall`, `k8s`: install Sealane with the charts that are built into the program, and remove it; access
@@ -20,6 +21,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod access_review;
+pub mod allocator;
 pub mod args;
 pub mod backup;
 pub mod commands;

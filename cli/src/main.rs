@@ -1,13 +1,12 @@
 //! `sealane`: operator commands, every component, and the demo.
 
+use sealane::allocator::Allocator;
 use sealane::args::Args;
 use sealane_runtime::error_text::report_fatal_error;
 use std::process::ExitCode;
 
-/// glibc's allocator takes up to a third of a server's CPU, and musl's has one lock for all threads. Transparent huge pages are
-/// off, because they raise the memory of a small process.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     // Nearly every command holds a private key.
