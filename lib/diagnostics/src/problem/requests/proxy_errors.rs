@@ -52,12 +52,13 @@ fn is_relayed_denial(error: &ProxyErrorCount) -> bool {
         && error.object.is_empty()
 }
 
-/// Whether a caller's report can be about the connections of a denial. An unknown cluster matches all.
+/// Whether a caller's report can be about the connections of a denial. An unknown cluster or workload matches all.
 fn relays(relayed: &IndexedError<'_>, denial: &IndexedError<'_>) -> bool {
-    let edge = &denial.error.edge;
+    let (edge, caller) = (&denial.error.edge, &relayed.error.edge.workload);
     denial.error.is_denied_connection()
         && edge.is_encrypted
-        && edge.peer_cluster.as_ref().is_none_or(|caller| caller == relayed.reporter)
+        && edge.peer_cluster.as_ref().is_none_or(|cluster| cluster == relayed.reporter)
+        && (edge.peer_workload.is_empty() || caller.is_empty() || edge.peer_workload == *caller)
         && relayed.called_cluster().is_none_or(|called| called == denial.reporter)
 }
 

@@ -82,8 +82,8 @@ fn ongoing_refusals_by_a_grant_are_not_counted_for_a_past_denial_by_a_policy() {
 #[test]
 fn denials_are_ongoing_while_the_callers_that_count_them_report_more() {
     let mut fixture = healthy();
-    deny_connections(&mut fixture).summary("west").requests.proxy_errors[0].edge.peer_cluster =
-        Some(name("east"));
+    let denied = &mut deny_connections(&mut fixture).summary("west").requests.proxy_errors[0].edge;
+    (denied.peer_cluster, denied.peer_workload) = (Some(name("east")), String::new());
     fixture.recently(relay_denials);
     let affects = fixture.only(Code::CallerNotAllowed).affects;
     assert!(affects.starts_with("200 of ") && affects.ends_with("in the last minute"), "{affects}");
@@ -108,4 +108,13 @@ fn an_export_outside_the_grant_is_a_warning_until_calls_fail() {
     fixture.fail_calls(("east", None), "shop/cart", CallFailureReason::NoHealthyUpstream, 9);
     assert_eq!(fixture.only(Code::ExportRefused).severity, ProblemSeverity::Error);
     assert!(!fixture.has(Code::CallsFail));
+}
+
+#[test]
+fn a_denial_does_not_count_the_requests_of_another_workload_of_the_callers_cluster() {
+    let mut fixture = healthy();
+    deny_connections(&mut fixture).summary("west").requests.proxy_errors[0].edge.peer_cluster =
+        Some(name("east"));
+    let affects = Vec::from_iter(relay_denials(&mut fixture).problems().into_iter().map(|it| it.affects));
+    assert!(affects.iter().any(|it| it.starts_with("shop/cart refused 30 connections")), "{affects:?}");
 }
