@@ -7,8 +7,8 @@
 
 /// The placeholder for a field that one version lacks.
 const ABSENT: &str = "(none)";
-/// The defaults that the API server adds to each reference to a Service.
-const SERVICE_REFERENCE_DEFAULTS: [(&str, &str); 2] = [(".group", "\"\""), (".kind", "Service")];
+/// The defaults that the API server adds to each reference to a backend.
+const BACKEND_DEFAULTS: [(&str, &str); 2] = [("group", "\"\""), ("kind", "Service")];
 /// No field of a route or a policy is nested more deeply.
 const MAX_DEPTH: usize = 16;
 
@@ -36,13 +36,17 @@ fn reword(part: &str, is_removal: bool) -> Option<String> {
         return None;
     }
     let text = match (&first, &second) {
-        (Flow::Fields(_), None) => format!("{} {}", if is_removal { "had" } else { "has" }, first.describe()),
-        (_, None) => format!("{} {}", if is_removal { "was" } else { "is" }, first.describe()),
-        (Flow::Text(ABSENT), Some(new @ Flow::Fields(_))) => format!("was added with {}", new.describe()),
-        (Flow::Text(ABSENT), Some(new)) => format!("was set to {}", new.describe()),
-        (Flow::Fields(_), Some(Flow::Text(ABSENT))) => format!("was removed (it had {})", first.describe()),
-        (_, Some(Flow::Text(ABSENT))) => format!("was removed (it was {})", first.describe()),
-        (_, Some(new)) => format!("changed from {} to {}", first.describe(), new.describe()),
+        (Flow::Fields(_), None) => {
+            format!("{} {}", if is_removal { "had" } else { "has" }, first.describe(path))
+        }
+        (_, None) => format!("{} {}", if is_removal { "was" } else { "is" }, first.describe(path)),
+        (Flow::Text(ABSENT), Some(new @ Flow::Fields(_))) => format!("was added with {}", new.describe(path)),
+        (Flow::Text(ABSENT), Some(new)) => format!("was set to {}", new.describe(path)),
+        (Flow::Fields(_), Some(Flow::Text(ABSENT))) => {
+            format!("was removed (it had {})", first.describe(path))
+        }
+        (_, Some(Flow::Text(ABSENT))) => format!("was removed (it was {})", first.describe(path)),
+        (_, Some(new)) => format!("changed from {} to {}", first.describe(path), new.describe(path)),
     };
     Some(format!("{path} {text}{remark}"))
 }
@@ -56,16 +60,25 @@ enum Flow<'a> {
 }
 
 impl Flow<'_> {
-    fn describe(&self) -> String {
+    /// The value at `parent`, without the defaults of its backends.
+    fn describe(&self, parent: &str) -> String {
         match self {
             Flow::Text(text) => (*text).to_owned(),
             Flow::Fields(fields) => {
+                let shown =
+                    fields.iter().filter(|(path, value)| !is_default(&format!("{parent}{path}"), value));
                 let field =
                     |(path, value): &(String, &str)| format!("{} {value}", path.trim_start_matches('.'));
-                fields.iter().map(field).collect::<Vec<_>>().join(", ")
+                shown.map(field).collect::<Vec<_>>().join(", ")
             }
         }
     }
+}
+
+fn is_default(path: &str, value: &str) -> bool {
+    let mut names = path.rsplit('.');
+    names.next().is_some_and(|field| BACKEND_DEFAULTS.contains(&(field, value)))
+        && names.next().is_some_and(|owner| owner.starts_with("backendRef"))
 }
 
 /// Parses one value, and returns the text after it.
@@ -92,9 +105,6 @@ fn parse(text: &str, depth: usize) -> Option<(Flow<'_>, &str)> {
             }
         }
         if let Some(after) = after.strip_prefix(if is_map { '}' } else { ']' }) {
-            if fields.iter().any(|(path, _)| path == ".name") {
-                fields.retain(|(path, value)| !SERVICE_REFERENCE_DEFAULTS.contains(&(path, value)));
-            }
             return Some((Flow::Fields(fields), after));
         }
         rest = after.strip_prefix(", ")?;
@@ -159,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_omits_the_group_and_kind_of_a_service() {
+    fn only_a_backend_omits_the_group_and_kind_of_a_service() {
         let backends = json!([
             {"group": "", "kind": "Service", "name": "a", "weight": 80},
             {"group": "multicluster.x-k8s.io", "kind": "ServiceImport", "name": "b"},
@@ -168,6 +178,13 @@ mod tests {
             worded("added", &describe_difference(None, Some(&json!({"rules": [{"backendRefs": backends}]})))),
             "rules[0] has backendRefs[0].name a, backendRefs[0].weight 80, backendRefs[1].group multicluster.x-k8s.io, \
              backendRefs[1].kind ServiceImport, backendRefs[1].name b"
+        );
+        assert_eq!(
+            worded(
+                "added",
+                "parentRefs[0]: {kind: Service, name: a}; rules[0].backendRefs[1]: {kind: Service, name: b}"
+            ),
+            "parentRefs[0] has kind Service, name a; rules[0].backendRefs[1] has name b"
         );
     }
 
