@@ -196,8 +196,8 @@ pub(super) fn undo(observed: &ObservedDns) -> Result<DnsPlan, DnsPlanError> {
         plan.notes.push(format!(
             "CoreDNS still has a configuration for {ZONE} without the marker comment of `sealane dns \
              apply`, so that configuration and CoreDNS's permissions are kept. It may be your own, \
-             or a tool such as `kubeadm upgrade` has dropped the comment. If the configuration is not needed, delete it, and run this \
-             command again"
+             or a tool such as `kubeadm upgrade` has dropped the comment. If the configuration is not \
+             needed, delete it, and run this command again"
         ));
     } else if observed.has_role || observed.bound_account.is_some() {
         plan.changes.push(DnsChange::Revoke);

@@ -208,7 +208,7 @@ pub fn refusals_after_move(
     for (cluster, checked) in checked {
         match (checked, destinations.get(&cluster)) {
             (Ok(checked), Some(moved)) => {
-                refusals.extend(moved.refusals((cluster.as_str(), &checked), &already_denied, now));
+                refusals.extend(moved.refusals(cluster.as_str(), &checked, &already_denied, now));
                 let is_partial = checked.verdicts.incomplete;
                 warnings
                     .extend(is_partial.then(|| format!("{cluster} may refuse more callers than are listed")));

@@ -149,7 +149,8 @@ impl MovedCalls {
     #[must_use]
     pub fn refusals(
         &self,
-        (cluster, checked): (&str, &CheckedCalls),
+        cluster: &str,
+        checked: &CheckedCalls,
         already_denied: &DeniedCallers,
         now: Millis,
     ) -> Vec<RefusedCall> {
@@ -303,7 +304,7 @@ mod tests {
         let checked = CheckedCalls { workloads: vec![cart], verdicts };
         let north: ClusterName = "north".parse().unwrap();
         let refused = |already_denied: DeniedCallers| {
-            let refusals = destinations[&north].refusals(("north", &checked), &already_denied, Millis(0));
+            let refusals = destinations[&north].refusals("north", &checked, &already_denied, Millis(0));
             Vec::from_iter(refusals.into_iter().map(|it| it.caller))
         };
         assert_eq!(refused(DeniedCallers::default()), ["east/billing/predicted", "east/billing/served"]);
