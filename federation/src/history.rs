@@ -29,8 +29,7 @@ use sealane_core::time::Millis;
 use sealane_diagnostics::episodes::{ProblemLog, ProblemRecord};
 use sealane_diagnostics::history::CauseFilter;
 use sealane_federation_consensus::replica::Replica;
-use segments::{HistorySegment, RETENTION_PERIOD_MS};
-use std::collections::VecDeque;
+use segments::{CachedEntries, HistorySegment, RETENTION_PERIOD_MS};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -90,9 +89,9 @@ struct HistoryShared {
 struct HistoryReadState {
     segments: Vec<HistorySegment>,
     /// The latest server events (starts, losses, elections) that this server observed.
-    observed: Arc<VecDeque<HistoryLogEntry>>,
+    observed: CachedEntries,
     /// The latest changes that can cause a problem.
-    causes: Arc<VecDeque<HistoryLogEntry>>,
+    causes: CachedEntries,
     complete_since: Option<Millis>,
     /// The start of the retention period. Queries do not return older entries.
     retained_since: Millis,
@@ -172,7 +171,7 @@ impl ChangeHistory {
         let query = HistoryQuery { since: query.since.max(retained_since), ..query.clone() };
         let log = self.problems();
         let records = log.records().iter().filter(|record| query.matches_problem(record));
-        let events = observed.iter().filter(|entry| query.matches(entry));
+        let events = observed.iter().map(Arc::as_ref).filter(|entry| query.matches(entry));
         events.cloned().chain(records.map(problems::to_entry)).collect()
     }
 
@@ -180,7 +179,7 @@ impl ChangeHistory {
     pub(crate) fn last_change(&self, filter: &CauseFilter<'_>) -> Option<HistoryLogEntry> {
         let HistoryReadState { causes, retained_since, .. } = self.written().clone();
         let (config, period) = (self.config(), filter.period());
-        let applied = causes.iter().rfind(|entry| {
+        let applied = causes.iter().map(Arc::as_ref).rfind(|entry| {
             // An entry without a cluster is about a cluster.
             let cluster = entry.cluster.as_ref().unwrap_or(&entry.name);
             period.contains(&entry.at)

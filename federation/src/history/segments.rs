@@ -24,6 +24,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The latest entries of one kind. Readers hold a snapshot, so each append copies the queue, but not its entries.
+pub(super) type CachedEntries = Arc<VecDeque<Arc<HistoryLogEntry>>>;
+
 /// The version of the history file format.
 const FORMAT_VERSION: &str = "1";
 /// The first word of a history file's header.
@@ -55,9 +58,9 @@ pub(super) struct HistorySegments {
     all: VecDeque<HistorySegment>,
     last: Option<File>,
     /// The latest server events (starts, losses, elections) that this server observed.
-    observed: Arc<VecDeque<HistoryLogEntry>>,
+    observed: CachedEntries,
     /// The latest changes that can cause a problem.
-    pub(super) causes: Arc<VecDeque<HistoryLogEntry>>,
+    pub(super) causes: CachedEntries,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -231,7 +234,7 @@ impl HistorySegments {
     }
 
     /// The latest server events (starts, losses, elections) that this server observed.
-    pub(super) fn observed(&self) -> Arc<VecDeque<HistoryLogEntry>> {
+    pub(super) fn observed(&self) -> CachedEntries {
         Arc::clone(&self.observed)
     }
 
@@ -245,11 +248,7 @@ impl HistorySegments {
 }
 
 /// Caches an entry in memory if it is an observed server event, or a change that can cause a problem.
-fn cache(
-    observed: &mut Arc<VecDeque<HistoryLogEntry>>,
-    causes: &mut Arc<VecDeque<HistoryLogEntry>>,
-    entry: &HistoryLogEntry,
-) {
+fn cache(observed: &mut CachedEntries, causes: &mut CachedEntries, entry: &HistoryLogEntry) {
     let latest = if entry.is_observed() {
         Arc::make_mut(observed)
     } else if Kind::from_name(&entry.code).is_some_and(Kind::can_cause_problems) {
@@ -260,7 +259,7 @@ fn cache(
     if latest.len() >= server_events::MAX_CACHED_OBSERVATIONS {
         latest.pop_front();
     }
-    latest.push_back(entry.clone());
+    latest.push_back(Arc::new(entry.clone()));
 }
 
 /// Reads the matching entries in order, and whether the limit cut off earlier ones.

@@ -13,6 +13,7 @@ use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 fn at(generation: u64, index: u64) -> Revision {
     Revision { generation, index }
@@ -197,9 +198,13 @@ fn latest_observations_are_cached_after_restart() {
     let lost = |n| HistoryLogEntry { code: "server-lost".to_owned(), ..entry(n) };
     let mut segments = written(directory.path(), 1..=2);
     segments.append(&(3..=1_010).map(lost).collect::<Vec<_>>(), mark(2)).unwrap();
-    let latest: Vec<HistoryLogEntry> = (11..=1_010).map(lost).collect();
+    let latest = Vec::from_iter((11..=1_010).map(lost).map(Arc::new));
     assert_eq!(*segments.observed(), latest);
     assert_eq!(*HistorySegments::open(directory.path()).unwrap().0.observed(), latest);
+
+    let snapshot = segments.observed();
+    segments.append(&[lost(1_011)], mark(2)).unwrap();
+    assert!(Arc::ptr_eq(&snapshot[1], &segments.observed()[0]), "an append has copied the entries");
 }
 
 #[test]
